@@ -36,7 +36,7 @@ pub(crate) struct Log {
     pub(super) grants: Grants,
     pub(crate) journal: Journal,
     pub(super) scripts: Scripts,
-    /// Whether clients may fail over, so that the process of each connection must be found.
+    /// Whether writes can conflict, so that the process of each connection must be found.
     pub(crate) needs_processes: bool,
     /// Connections whose bytes could not be decoded.
     pub(super) unreadable: u64,

@@ -54,27 +54,36 @@ impl Run {
 
     /// Plays lines of a second, a datacenter, a process and Redis commands. A command gets `+OK`,
     /// or the reply after its `!`, or none if it ends with `?`. A command that begins with `/` is
-    /// the path of a REST `POST` and its body. The clock must be paused.
+    /// the path of a REST `POST` and its body. A line that ends with `?&` keeps its connection
+    /// open, until a line with the command `&` gives it `+OK`. The clock must be paused.
     pub(super) async fn of(lines: &str) -> Self {
-        let run = Self::new();
+        let (run, mut waiting) = (Self::new(), Vec::<Reader>::new());
         for line in lines.split("; ") {
             let [second, dc, process, commands] = Vec::from_iter(line.splitn(4, ' '))[..] else {
                 panic!("{line}")
             };
             tokio::time::advance(run.at(second.parse().unwrap()) - Instant::now()).await;
-            if commands.starts_with('/') {
+            if commands == "&" {
+                waiting.remove(0).received(b"+OK\r\n");
+                continue;
+            } else if commands.starts_with('/') {
                 let (path, body) = commands.split_once(' ').unwrap_or((commands, ""));
                 let length = body.len();
                 run.http(dc, &format!("POST {path} HTTP/1.1\nContent-Length: {length}\n\n{body}"));
                 continue;
             }
             let mut reader = run.connect(Traffic::Resp, dc, process.parse().ok());
-            for command in commands.split(", ") {
+            for command in commands.trim_end_matches('&').split(", ") {
                 let (command, reply) = command.split_once('!').unwrap_or((command, "+OK"));
                 reader.sent(format!("{}\r\n", command.trim_end_matches('?')).as_bytes());
                 let reply = format!("{reply}\r\n");
-                reader.received(if command.ends_with('?') { b"" } else { reply.as_bytes() });
+                if !command.ends_with('?') {
+                    reader.received(reply.as_bytes());
+                } else if !commands.ends_with('&') {
+                    reader.received(b"");
+                }
             }
+            waiting.extend(commands.ends_with('&').then_some(reader));
         }
         run
     }

@@ -118,6 +118,8 @@ pub(super) struct Write {
     pub(super) condition: Option<Condition>,
     /// What the journal records, if more is known than that the key changes.
     pub(super) effect: Option<Effect>,
+    /// See [`Sender::write_id`].
+    pub(super) id: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -127,8 +129,6 @@ pub(super) struct Condition {
     listed: Box<[u64]>,
     /// The written value as a finding shows it.
     value: Option<String>,
-    /// A retry with the same write id succeeds again without being a second grant.
-    write_id: Option<u64>,
 }
 
 impl Write {
@@ -141,7 +141,7 @@ impl Write {
     pub(super) fn put(row: Row, value: Option<&[u8]>, ttl: Ttl) -> Self {
         let (leaves, effect) = (Some(State::of(value)), Some(Effect::put(value, ttl.given())));
         let ttl = if value.is_some() { ttl } else { Ttl::Keep };
-        Self { row: Some(row), leaves, ttl, condition: None, effect }
+        Self { row: Some(row), leaves, ttl, condition: None, effect, id: None }
     }
 
     /// A change of a key's TTL.
@@ -182,21 +182,22 @@ impl Write {
         self.effect.take().into_iter().chain(grant).map(|effect| (self.row.clone(), effect))
     }
 
-    /// Adds the condition, if there is one.
+    /// Adds the condition and the write id, if there are any.
     pub(super) fn only_if(
         self,
         expects: Option<State>,
         value: Option<&[u8]>,
         write_id: Option<&[u8]>,
     ) -> Self {
-        let write_id = write_id.filter(|id| !id.is_empty()).map(xxh3_64);
-        let condition = |expects| Condition {
-            expects,
-            listed: Box::new([]),
-            value: value.map(shown),
-            write_id,
-        };
-        Self { condition: expects.map(condition), ..self }
+        let id = write_id.filter(|id| !id.is_empty()).map(xxh3_64);
+        let condition =
+            |expects| Condition { expects, listed: Box::new([]), value: value.map(shown) };
+        Self { condition: expects.map(condition), id, ..self }
+    }
+
+    /// The request's attempt as that of this write.
+    pub(super) fn attempt(&self, request: Attempt) -> Attempt {
+        Attempt { sender: Sender { write_id: self.id, ..request.sender }, ..request }
     }
 
     /// Repeats it for each of several conditions. The repeats change nothing.
@@ -294,6 +295,7 @@ impl Grants {
     }
 
     pub(super) fn record(&mut self, write: Write, attempt: Attempt) {
+        let attempt = write.attempt(attempt);
         let Write { row, leaves, ttl, condition, .. } = write;
         let is_put = matches!(leaves, Some(State::Value(_)));
         match &row {
@@ -360,7 +362,8 @@ impl Grants {
             let text = format!(
                 "{keys} key{plural} of table {table} may have been granted twice, such as \
                  {example}: the run cannot tell whether the first grant had ended for the \
-                 second; write such keys at `SERIAL`, or {ADVICE}"
+                 second; use each such key in one datacenter, write it at `SERIAL` and without \
+                 scripts, or {ADVICE}"
             );
             Gap { hides: vec![FindingKind::DoubleGrants], text }
         };
@@ -410,9 +413,9 @@ impl Event {
         self.condition.as_ref().map(|it| it.expects)
     }
 
+    /// A retry with the same write id succeeds again without being a second grant.
     fn is_retry_of(&self, other: &Self) -> bool {
-        let [id, other] = [self, other].map(|it| it.condition.as_ref()?.write_id);
-        id.is_some() && id == other
+        self.attempt.sender.has_id_of(other.attempt.sender)
     }
 }
 

@@ -33,7 +33,7 @@ impl Journal {
         });
         let distance = |it: &Entry| it.attempt.began.max(written) - it.attempt.began.min(written);
         if let Some((at, _)) = same.min_by_key(|(_, it)| distance(it)) {
-            return self.judge_loss(&entries, at, timeline);
+            return self.judge_loss(&row, &entries, at, timeline);
         }
         // Without the request, only the faults can rule out a failover.
         let replaced = current_ms.map(|ms| instant(ms, Duration::ZERO) + skew);
@@ -46,32 +46,34 @@ impl Journal {
     /// Whether the loss of one of a key's writes is damage.
     pub(super) fn judge_loss(
         &self,
+        row: &Row,
         entries: &[&Entry],
         at: usize,
         timeline: &Timeline<'_>,
     ) -> Loss {
-        let (lost, process) = (entries[at], entries[at].attempt.sender.process);
+        let lost = entries[at];
         let later = entries[at + 1..].iter().filter(|it| timeline.dc(it) != timeline.dc(lost));
         let unaware = later.take_while(|it| !self.has_seen(it, lost, timeline));
         let mut elsewhere = unaware.filter(|it| it.replaces() && it.is_acknowledged());
         // A value that is based on a read in the new datacenter lacks what the lost one added.
-        let is_blind = |it: &Entry| {
-            it.read.is_none_or(|(node, at)| {
-                at < lost.attempt.began || timeline.dc_of(node) == Some(timeline.dc(lost))
-            })
+        let by_reads = |write: &Entry| {
+            let reads = self.reads_before(row, write).filter(|(reader, _)| {
+                reader.process.is_some()
+                    && reader.process == write.process()
+                    && timeline.dc_of(reader.node) != Some(timeline.dc(lost))
+            });
+            match reads.map(|(_, at)| at).max() {
+                None => Loss::Harmless,
+                Some(at) if at < lost.attempt.began => Loss::UnknownBasis,
+                Some(_) => Loss::Certain,
+            }
         };
-        let own =
-            elsewhere.clone().find(|it| process.is_some() && it.attempt.sender.process == process);
-        if let Some(own) = own {
-            let has_moved = is_blind(own) && self.is_one_client(entries, lost, timeline);
-            return if has_moved { Loss::Harmless } else { Loss::Certain };
+        if let Some(own) = elsewhere.clone().find(|it| it.has_process_of(lost)) {
+            return by_reads(own).max(self.judge_moves(entries, lost, timeline));
         }
-        // A script that starts a program for each request is one client too.
         let may_be_own = elsewhere.next().is_some_and(|next| {
-            let since =
-                process.and(next.attempt.sender.process).and_then(|it| self.processes.get(&it));
-            since.is_none_or(|since| *since > lost.attempt.ended)
-                && is_blind(next)
+            self.may_be_from(next, lost.process(), lost.attempt.ended)
+                && by_reads(next) != Loss::Certain
                 && timeline.explains_move(lost, next)
         });
         if may_be_own { Loss::UnknownClient } else { Loss::Certain }
@@ -79,20 +81,48 @@ impl Journal {
 
     /// A process can hold a client for each datacenter. It acts as one client if it takes a key to
     /// a datacenter that lacks its last write only to leave a fault, or to return from there.
-    fn is_one_client(&self, entries: &[&Entry], of: &Entry, timeline: &Timeline<'_>) -> bool {
-        let own =
-            entries.iter().filter(|it| it.attempt.sender.process == of.attempt.sender.process);
-        let own = own.filter(|it| it.replaces() && it.is_acknowledged());
-        let mut left = None;
-        own.clone().zip(own.skip(1)).all(|(from, to)| {
-            if timeline.dc(from) == timeline.dc(to) {
-                return true;
-            }
+    fn judge_moves(&self, entries: &[&Entry], of: &Entry, timeline: &Timeline<'_>) -> Loss {
+        let own = entries.iter().filter(|it| it.has_process_of(of));
+        let (mut worst, mut left, mut last) = (Loss::Harmless, None, None::<&Entry>);
+        for &to in own.filter(|it| it.replaces() && it.is_acknowledged()) {
+            let Some(from) = last.replace(to).filter(|it| timeline.dc(it) != timeline.dc(to))
+            else {
+                continue;
+            };
             let returns = left.take() == Some(timeline.dc(to));
-            let leaves = timeline.explains_move(from, to);
+            // The reply to a write that it gave up can come after the next write.
+            let is_in_turn = from.attempt.ended <= to.attempt.began;
+            let leaves =
+                is_in_turn && timeline.explains_move(from, to) || timeline.is_overtaken(from, to);
             left = leaves.then(|| timeline.dc(from));
-            self.has_seen(to, from, timeline)
-                || from.attempt.ended <= to.attempt.began && (leaves || returns)
-        })
+            worst = worst.max(match leaves {
+                _ if self.has_seen(to, from, timeline) || returns && is_in_turn => Loss::Harmless,
+                true => self.judge_leaving(from, to, timeline),
+                false => Loss::Certain,
+            });
+        }
+        worst
+    }
+
+    /// Whether it was a fault that took a process from one write's datacenter to the next one's.
+    fn judge_leaving(&self, from: &Entry, to: &Entry, timeline: &Timeline<'_>) -> Loss {
+        let Some(process) = from.process().and_then(|it| self.processes.get(&it)) else {
+            return Loss::UnknownFailover;
+        };
+        let is_near = |node, write: &Entry| timeline.dc_of(node) == Some(timeline.dc(write));
+        let was_using = |write| {
+            let mut uses = process.uses.iter();
+            uses.any(|(node, at)| is_near(*node, write) && timeline.precedes_moves(*at))
+        };
+        let contacts = process.contacts.iter().filter(|(node, _)| is_near(**node, from));
+        let has_met_fault = contacts.flat_map(|(_, all)| all).any(|&(began, ended)| {
+            let (began, ended) = (began.max(from.attempt.began), ended.min(to.attempt.began));
+            began <= ended && timeline.may_move(timeline.dc(from), began, ended)
+        });
+        match was_using(from) && was_using(to) {
+            true => Loss::Certain,
+            false if has_met_fault => Loss::Harmless,
+            false => Loss::UnknownFailover,
+        }
     }
 }

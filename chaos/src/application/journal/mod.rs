@@ -1,13 +1,18 @@
 //! The application's writes of each key, for the questions that the nodes' conflict records leave
 //! open: what was lost without a record, whose write it was, and what could not be interpreted.
 
+#[cfg(test)]
+mod client_tests;
+mod clients;
 mod failover;
+mod late;
 mod losses;
 #[cfg(test)]
 mod tests;
 mod timeline;
 mod truncations;
 mod unread;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,8 +21,9 @@ use meridian_types::{ConsistencyLevel, DcId, NodeId};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::clients::{Process, Reads};
 pub(crate) use self::losses::{Loss, Unrecorded};
-pub(crate) use self::timeline::{Timeline, may_move_clients};
+pub(crate) use self::timeline::Timeline;
 pub(super) use self::truncations::Emptied;
 use super::grants::{Attempt, Fate, Row};
 use super::shown;
@@ -76,14 +82,16 @@ pub(super) struct Sender {
     pub(super) process: Option<u32>,
     /// `None` for the node's default.
     pub(super) level: Option<ConsistencyLevel>,
+    /// The hash of the id that all attempts at one write share.
+    pub(super) write_id: Option<u64>,
+    /// Whether it closed its side of the connection before the reply.
+    pub(super) has_closed: bool,
 }
 
 #[derive(Debug)]
 struct Entry {
     attempt: Attempt,
     effect: Effect,
-    /// Where and when its process had last read the key.
-    read: Option<(NodeId, Instant)>,
 }
 
 /// See the module.
@@ -92,10 +100,9 @@ pub(crate) struct Journal {
     rows: BTreeMap<Row, Vec<Entry>>,
     anywhere: Vec<Entry>,
     truncations: Vec<(Emptied, Attempt)>,
-    /// The last read of each process, by partition. An empty key stands for a whole table.
-    reads: BTreeMap<(u32, Row), (NodeId, Instant)>,
-    /// When each process first connected.
-    processes: BTreeMap<u32, Instant>,
+    /// By partition. An empty key stands for a whole table.
+    reads: BTreeMap<Row, Reads>,
+    processes: BTreeMap<u32, Process>,
     last_writes: BTreeMap<NodeId, Instant>,
     /// By source and target: the writes before each first time had arrived at the second.
     arrivals: BTreeMap<(DcId, DcId), Vec<(Instant, Instant)>>,
@@ -107,28 +114,12 @@ impl Journal {
         self.bytes > MAX_BYTES
     }
 
-    pub(super) fn connected(&mut self, process: u32, at: Instant) {
-        self.processes.entry(process).or_insert(at);
-    }
-
-    pub(super) fn read(&mut self, row: Row, process: u32, attempt: Attempt) {
-        let bytes = row.bytes();
-        if !self.is_full()
-            && self.reads.insert((process, row), (attempt.node, attempt.ended)).is_none()
-        {
-            self.bytes += 2 * bytes;
-        }
-    }
-
     pub(super) fn record(&mut self, (row, effect): Note, attempt: Attempt) {
         if attempt.fate == Fate::Failed || self.is_full() {
             return;
         }
         self.last_writes.insert(attempt.node, attempt.ended);
-        let read = attempt.sender.process.zip(row.as_ref()).and_then(|(process, row)| {
-            let read = |key| self.reads.get(&(process, Row::new(&row.table, key))).copied();
-            [read(&row.key[..]), read(&[])].into_iter().flatten().max_by_key(|it| it.1)
-        });
+        self.note_write(row.as_ref(), attempt);
         let text = if let Effect::Assign { text, .. } = &effect { text.capacity() } else { 0 };
         self.bytes += 2 * size_of::<Entry>() + text;
         let entries = match row {
@@ -139,7 +130,7 @@ impl Journal {
             None => &mut self.anywhere,
         };
         let at = entries.partition_point(|it| it.attempt.began <= attempt.began);
-        entries.insert(at, Entry { attempt, effect, read });
+        entries.insert(at, Entry { attempt, effect });
     }
 
     /// When a node last answered a write.
@@ -201,7 +192,25 @@ impl AsRef<Attempt> for Entry {
     }
 }
 
+impl Sender {
+    pub(super) fn has_id_of(self, other: Self) -> bool {
+        self.write_id.is_some() && self.write_id == other.write_id
+    }
+}
+
 impl Entry {
+    fn process(&self) -> Option<u32> {
+        self.attempt.sender.process
+    }
+
+    fn has_process_of(&self, other: &Self) -> bool {
+        self.process().is_some() && self.process() == other.process()
+    }
+
+    fn has_id_of(&self, other: &Self) -> bool {
+        self.attempt.sender.has_id_of(other.attempt.sender)
+    }
+
     fn is_acknowledged(&self) -> bool {
         self.attempt.fate == Fate::Acknowledged
     }

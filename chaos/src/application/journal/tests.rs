@@ -11,6 +11,7 @@ async fn play(lines: &str, is_typed: bool) -> (Option<Loss>, Vec<FindingKind>) {
     let table = Unrecorded {
         table: "redis.db0",
         is_typed,
+        has_siblings: false,
         default_ttl: None,
         kept_since: Some(run.at(3.0)),
         listed,
@@ -67,8 +68,8 @@ async fn a_write_whose_record_has_expired_is_lost_if_it_was_alive() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_fails_over_may_replace_its_own_value() {
     let cases = [
-        ("11 us 1 SET k a, GET k; 16 eu 1 SET k b", None),
-        ("11 us 1 SET k a; 16 eu 1 SET k b; 19 us 1 SET k c", None),
+        ("11 us 1 SET k a, GET k; 15.5 us 1 PING?; 16 eu 1 SET k b", None),
+        ("11 us 1 SET k a; 15.5 us 1 PING?; 16 eu 1 SET k b; 19 us 1 SET k c", None),
         ("11 us 1 SET k a; 16 eu 1 GET k, SET k b", LOST),
         ("11 us 1 SET k a; 12 eu 1 SET k b", LOST),
         ("11 eu 1 SET k a; 12 us 1 SET k b; 16 eu 1 SET k c", LOST),
@@ -204,7 +205,7 @@ async fn commands_that_were_sent_behind_a_refused_setting_are_a_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn a_truncation_removes_the_writes_before_it() {
-    const UNKNOWN: Option<Loss> = Some(Loss::UnknownOrder);
+    const UNKNOWN: Option<Loss> = Some(Loss::UnknownTruncation);
     let cases = [
         ("11 us 1 SET k a; 12 eu 2 FLUSHDB; 13 eu 2 SET k b", None),
         ("11 us 1 HSET k f a; 12 eu 2 SELECT 1, FLUSHALL; 13 eu 2 HSET k f b", None),

@@ -1,6 +1,7 @@
 //! What the faults of a run prove about the ways between its datacenters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use meridian_topology::Topology;
 use meridian_types::{DcId, NodeId};
@@ -10,6 +11,9 @@ use super::{Attempt, Entry};
 use crate::fault::{Fault, NodeFault, WayFault};
 use crate::live::Start;
 use crate::report::duration;
+
+/// How long a node may take to run the requests that a fault has held back.
+const BACKLOG: Duration = Duration::from_secs(1);
 
 /// A fault with the times at which it began and ended.
 type Window<'a> = (&'a Fault, Instant, Instant);
@@ -26,7 +30,7 @@ pub(crate) struct Timeline<'a> {
 }
 
 /// Whether a fault can make the clients of a datacenter leave it.
-pub(crate) fn may_move_clients(fault: &Fault, dc: DcId, topology: &Topology) -> bool {
+fn may_move_clients(fault: &Fault, dc: DcId, topology: &Topology) -> bool {
     let is_here = |node| topology.dc_of(node) == Some(dc);
     match fault {
         Fault::Node {
@@ -150,11 +154,70 @@ impl<'a> Timeline<'a> {
         to: impl AsRef<Attempt>,
     ) -> bool {
         let (from, to) = (from.as_ref(), to.as_ref());
+        self.may_move(self.dc(from), from.ended, to.began)
+    }
+
+    /// Whether a fault that can drive clients from a datacenter was active between two times.
+    pub(super) fn may_move(&self, dc: DcId, after: Instant, before: Instant) -> bool {
         self.faults.iter().any(|&(fault, began, ended)| {
-            began <= to.began
-                && from.ended <= ended
-                && may_move_clients(fault, self.dc(from), self.topology)
+            began <= before && after <= ended && may_move_clients(fault, dc, self.topology)
         })
+    }
+
+    /// Whether no fault can have moved any client before this time.
+    pub(super) fn precedes_moves(&self, at: Instant) -> bool {
+        !self.topology.dcs().iter().any(|dc| self.may_move(dc.id, self.start.instant, at))
+    }
+
+    /// Whether a process sent `next` while a fault kept it waiting for the reply to `write`.
+    pub(super) fn is_overtaken(&self, write: &Entry, next: &Entry) -> bool {
+        next.has_process_of(write)
+            && next.attempt.began < write.attempt.ended
+            && self.may_move(self.dc(write), write.attempt.began, next.attempt.began)
+    }
+
+    /// Whether a fault kept `write` from its node until after `other`, so that it is the later one.
+    pub(super) fn ran_after(&self, write: &Entry, other: &Entry) -> bool {
+        let Attempt { node: target, began: sent, ended: answered, .. } = write.attempt;
+        let mut is_held = false;
+        for &(fault, began, ended) in &self.faults {
+            match fault {
+                Fault::Node {
+                    what: NodeFault::ClockStep { .. } | NodeFault::ClockDrift { .. },
+                    ..
+                } => return false,
+                Fault::Node { node, what: NodeFault::CutClients {} | NodeFault::Pause {} } => {
+                    is_held |= *node == target
+                        && began <= sent
+                        && other.attempt.ended < ended.min(answered);
+                }
+                _ => {}
+            }
+        }
+        is_held
+    }
+
+    /// The time until which a write may have been on its way. `None` if it was answered, and no
+    /// fault can have held it back. A node that goes down loses its requests.
+    pub(super) fn lands_by(&self, write: &Entry) -> Option<Instant> {
+        let holds = |fault: &Fault| match fault {
+            Fault::Node { node, what: NodeFault::CutClients {} } => *node == write.attempt.node,
+            Fault::Node { what: NodeFault::Pause {}, .. } | Fault::Ways { .. } => {
+                may_move_clients(fault, self.dc(write), self.topology)
+            }
+            _ => false,
+        };
+        let Attempt { began: sent, ended: answered, .. } = write.attempt;
+        let mut held = Vec::from_iter(self.faults.iter().filter(|it| sent <= it.2 && holds(it.0)));
+        if write.is_acknowledged() {
+            return held.iter().any(|it| it.1 <= answered).then_some(answered);
+        }
+        held.sort_by_key(|it| it.1);
+        let extend = |until: Instant, &&(_, began, ended): &&Window<'_>| match began <= until {
+            true => until.max(ended + BACKLOG),
+            false => until,
+        };
+        Some(held.iter().fold(answered, extend))
     }
 }
 

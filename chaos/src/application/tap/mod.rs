@@ -57,6 +57,8 @@ struct Intent {
     notes: Vec<Note>,
     /// The keys that it reads. An empty one stands for a whole table.
     reads: Vec<Row>,
+    /// Whether its reply may or may not show them.
+    is_unsure_read: bool,
     level: Option<ConsistencyLevel>,
     answer: Answer,
     changes_schema: bool,
@@ -147,13 +149,19 @@ impl Pending {
         Some((began, intent))
     }
 
+    /// Notes that the client has been turning to the node, from `since` until now.
+    fn contact(&self, since: Instant) {
+        if let Some(process) = self.process {
+            self.log.lock().journal.contact(process, self.node, since);
+        }
+    }
+
     /// Does nothing if the request has ended already.
     fn end(&mut self, id: Id, outcome: Outcome) {
-        let Some((began, Intent { operation, writes, notes, reads, level, truncates, .. })) =
-            self.forget(id)
-        else {
-            return;
-        };
+        let Some((began, intent)) = self.forget(id) else { return };
+        let Intent { operation, writes, notes, reads, is_unsure_read, level, truncates, .. } =
+            intent;
+        self.contact(began);
         let (outcome, ended) = match self.closed {
             Some(at) if at.elapsed() > HALF_CLOSED_FOR => (Outcome::NO_REPLY, at),
             _ => (outcome, Instant::now()),
@@ -171,13 +179,19 @@ impl Pending {
         };
         let (node, mut log) = (self.node, self.log.lock());
         log.push(Finished { operation, node, began, ended, error });
-        let sender = Sender { process: self.process, level };
+        let sender = Sender {
+            process: self.process,
+            level,
+            write_id: None,
+            has_closed: self.closed.is_some(),
+        };
         let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed), sender };
         if let Some(emptied) = truncates {
             log.journal.truncated(emptied, attempt);
         }
         if fate.is_some() {
             for mut write in writes {
+                let attempt = write.attempt(attempt);
                 write.take_notes().for_each(|note| log.journal.record(note, attempt));
                 if write.condition.is_some() && matches!(outcome, Outcome::Broken(_)) {
                     log.journal.record((write.row.clone(), Effect::Decide), attempt);
@@ -186,8 +200,8 @@ impl Pending {
             }
             notes.into_iter().for_each(|note| log.journal.record(note, attempt));
         }
-        if let Some(process) = self.process.filter(|_| error.is_none()) {
-            reads.into_iter().for_each(|row| log.journal.read(row, process, attempt));
+        if error.is_none() {
+            reads.into_iter().for_each(|row| log.journal.read(row, !is_unsure_read, attempt));
         }
     }
 
@@ -230,12 +244,12 @@ impl Reader {
         process: Option<u32>,
         log: Arc<Mutex<Log>>,
     ) -> Self {
-        process.into_iter().for_each(|it| log.lock().journal.connected(it, Instant::now()));
         let stage = match traffic {
             Traffic::Resp => Stage::Decoding(Box::new(resp::Connection::default())),
             _ => Stage::Undecided { sent: Vec::new(), received: Vec::new() },
         };
         let pending = Pending { log, node, process, requests: BTreeMap::new(), closed: None };
+        pending.contact(Instant::now());
         Self { stage, pending, opened: Instant::now() }
     }
 
@@ -275,6 +289,7 @@ impl Reader {
 
 impl Tap for Reader {
     fn sent(&mut self, bytes: &[u8]) {
+        self.pending.contact(Instant::now());
         match bytes.is_empty() {
             true => self.pending.closed = Some(Instant::now()),
             false => self.pass(bytes, true),
@@ -283,6 +298,7 @@ impl Tap for Reader {
 
     fn received(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
+            self.pending.contact(Instant::now());
             self.pending.ids(..).into_iter().for_each(|id| self.pending.end(id, Outcome::NO_REPLY));
         }
         self.pass(bytes, false);

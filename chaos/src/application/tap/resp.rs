@@ -31,6 +31,9 @@ pub(super) const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EX
 pub(super) const SEVERAL_KEYS: &str =
     "DEL UNLINK MSET MSETNX RENAME RENAMENX COPY EVAL EVALSHA MERIDIAN.FIELD";
 
+/// Commands whose first argument is no key.
+const KEYLESS: &str = "SELECT CONSISTENCY AUTH HELLO CLIENT PING ECHO INFO SCRIPT CONFIG COMMAND";
+
 /// Commands after which replies no longer match commands one to one.
 const STREAMING: &str = "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE MONITOR";
 
@@ -382,10 +385,17 @@ impl Decoder for Connection {
             let (writes, reply) = self.read(&command, &frame);
             // Any command that neither assigns nor removes may return what its key holds.
             let is_read = notes.is_empty() && writes.iter().all(|it| it.effect.is_none());
-            let keys =
-                frame.parts.iter().skip(1).take(if command == "MGET" { MAX_KEYS } else { 1 });
-            let reads = keys.filter(|_| is_read && self.queued.is_none()).map(|it| self.row(it));
+            let keys = match &*command {
+                "GETEX" => 1,
+                _ if !is_read || is_one_of(KEYLESS, &command) => 0,
+                _ if command == "MGET" || command.starts_with("EVAL") => MAX_KEYS,
+                _ => 1,
+            };
+            let reads = frame.parts.iter().skip(1).take(keys).map(|it| self.row(it));
             let (reads, level) = (reads.collect(), self.level);
+            let is_unsure_read = self.queued.is_some()
+                || command.starts_with("EVAL")
+                || command != "GETEX" && !is_one_of(READS, &command);
             let operation = name(&format!("RESP {command}"));
             let id = (0, self.answered + self.expected.len() as u64);
             let subcommand = frame.parts.get(1).filter(|_| command == "CLIENT");
@@ -401,6 +411,7 @@ impl Decoder for Connection {
                     writes,
                     notes,
                     reads,
+                    is_unsure_read,
                     level,
                     truncates,
                     ..Intent::default()

@@ -229,7 +229,7 @@ impl Findings {
 pub struct Finding {
     /// The key, followed by the sort key of an item.
     pub key: String,
-    /// The merge function and its error, or the condition that was granted twice.
+    /// The merge function and its error, the condition that was granted twice, or how a write was lost.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// The writes that conflict.

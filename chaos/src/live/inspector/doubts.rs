@@ -24,15 +24,34 @@ impl Doubts {
                     "the run did not see the write's request, and its own client may have \
                      overwritten it after a failover"
                 }
-                _ => {
-                    "another datacenter wrote it too, and may not have had the first write yet, \
-                     or the table may have been truncated in between"
+                Loss::UnknownFailover => {
+                    "its own process overwrote it in another datacenter during a fault, but had \
+                     not run into that fault, and so may have a client for each datacenter"
                 }
+                Loss::UnknownBasis => {
+                    "its own process overwrote it in another datacenter, where it had read the key \
+                     earlier, and may have built on that old value"
+                }
+                Loss::UnknownRead => {
+                    "two datacenters may have written the same value, which loses an update if \
+                     both clients computed it from a read, and the run cannot tell whether they did"
+                }
+                Loss::LateWrite => {
+                    "a write that got no reply in time may have arrived after a later one and \
+                     undone it; retry in the same datacenter with a write id, as the SDKs do, \
+                     before you write the key again"
+                }
+                Loss::UnknownTruncation => {
+                    "another datacenter wrote it too, and the table may have been truncated in \
+                     between"
+                }
+                _ => "another datacenter wrote it too, and may not have had the first write yet",
             };
+            let or = if loss == Loss::LateWrite { ", or" } else { ";" };
             let plural = if keys == 1 { "" } else { "s" };
             format!(
                 "{keys} key{plural} of table {table} may have lost a write, such as `{first}`: \
-                 {why}; {ADVICE}"
+                 {why}{or} {ADVICE}"
             )
         })
     }

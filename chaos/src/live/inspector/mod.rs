@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 use self::doubts::Doubts;
 use super::{Experiment, Start};
 use crate::application::{
-    ADVICE, ClientLinks, Journal, Log, Loss, ShowSortKey, TAPPED, Timeline, Unrecorded,
-    may_move_clients, shown, shown_key,
+    ADVICE, ClientLinks, Journal, Log, Loss, ShowSortKey, TAPPED, Timeline, Unrecorded, shown,
+    shown_key,
 };
 use crate::history::{
     Application, Exchange, FaultWindow, Finding, FindingKind, Findings, FoundWrite, Gap,
@@ -88,9 +88,7 @@ impl<'a> Inspector<'a> {
         this.others = tables.iter().map(|table| table.name.clone()).collect();
         if let Some(log) = &this.log {
             let topology = experiment.scenario.shape.topology();
-            log.lock().needs_processes = experiment.schedule.planned().iter().any(|planned| {
-                topology.dcs().iter().any(|dc| may_move_clients(&planned.fault, dc.id, topology))
-            });
+            log.lock().needs_processes = topology.nodes().len() > 1;
         } else {
             let text = "with --cluster, the run does not see the application's requests, and \
                         examines only the tables that are created during the run";
@@ -302,23 +300,27 @@ impl<'a> Inspector<'a> {
             true => BTreeSet::new(),
             false => self.list_conflicts(node, table, timeline, &mut doubts).await?,
         };
-        if let Some(log) = self.log.as_ref().filter(|_| is_typed || policy == ConflictPolicy::Lww) {
+        // What a merge function makes of concurrent values is the application's own choice.
+        let has_siblings = policy == ConflictPolicy::Siblings;
+        let is_merged = has_siblings && table.options.merge.is_some();
+        if let Some(log) = self.log.as_ref().filter(|_| !is_merged) {
             let default_ttl = table.options.default_ttl_ms.map(Duration::from_millis);
             let kept_since = self.kept_since.lock().get(&table.name).copied();
             let kept_since = kept_since.max(log.lock().journal.last_truncation(&name));
             let table = Unrecorded {
                 table: &name,
                 is_typed,
+                has_siblings,
                 default_ttl,
                 kept_since,
                 listed: Instant::now(),
             };
-            for ((key, sort_key), loss, writes) in log.lock().journal.losses(table, timeline) {
-                if listed.contains(&(key.to_vec(), sort_key.map(<[u8]>::to_vec))) {
+            for ((key, sort_key), loss, finding) in log.lock().journal.losses(table, timeline) {
+                if !has_siblings && listed.contains(&(key.to_vec(), sort_key.map(<[u8]>::to_vec))) {
                     continue;
                 }
                 let key = shown_key(key, sort_key, self.show_sort_key);
-                let finding = Finding { key, reason: String::new(), writes };
+                let finding = Finding { key, ..finding };
                 match loss {
                     Loss::Certain => self.add(&name, (FindingKind::DiscardedWrites, finding)),
                     _ => doubts.add(loss, finding.key),
@@ -429,7 +431,8 @@ fn missed_faults(requests: &[Exchange], faults: &[FaultWindow]) -> Option<Gap> {
     (!faults.is_empty() && faults.iter().all(is_missed)).then(|| Gap {
         hides: FindingKind::ALL.into(),
         text: format!(
-            "the application sent its requests from {} to {}, when no fault was active",
+            "the application sent its requests from {} to {}, when no fault was active; keep it \
+             sending until the faults have ended, or move them with `at` in the scenario",
             duration(first),
             duration(last)
         ),
