@@ -41,8 +41,12 @@ impl Suite {
                 Verdict::Fail(violation) => (FAILED, &violation.what),
                 Verdict::Unknown(why) => (INCONCLUSIVE, why),
             };
-            let parts = [text, &check.output].into_iter().filter(|part| !part.is_empty());
-            cases.push((check.title(), tag, Vec::from_iter(parts.cloned()).join("\n\n")));
+            // The violation of a step quotes the end of its output, which follows in full.
+            let mut lines = text.lines();
+            let first = lines.next().unwrap_or_default();
+            let text = if lines.all(|it| check.output.contains(it.trim())) { first } else { text };
+            let parts = [text, &check.output].into_iter().filter(|it| !it.is_empty());
+            cases.push((check.title(), tag, Vec::from_iter(parts).join("\n\n")));
         }
         let findings = application_text(history).join("\n");
         cases.extend((!findings.is_empty()).then(|| ("findings".to_owned(), PASSED, findings)));
@@ -52,6 +56,10 @@ impl Suite {
             let text =
                 format!("the scenario expects a violation of `{expected}`, but there was none");
             cases.push(("expected violation".to_owned(), FAILED, text));
+        }
+        for (.., text) in cases.iter_mut().filter(|it| it.1 == FAILED && !history.source.is_empty())
+        {
+            *text = format!("{}\n\nreplay: {}", text.trim_end(), history.source);
         }
         let seconds = seconds(history.converged.unwrap_or(history.healed));
         Self { scenario: history.scenario.clone(), seed: Some(history.seed), seconds, cases }

@@ -179,7 +179,11 @@ fn run_seed(
         let (lost, all) = (updates.lost, updates.acknowledged);
         output.note(format_args!("table {name}: {lost} of {all} acknowledged updates were lost"));
     }
-    finish(&history, Some(&runner.scenario), series)
+    let verdict = finish(&history, Some(&runner.scenario), series);
+    if matches!(verdict, Err(Failure::Partial(_))) {
+        output.note(format_args!("replay: {}", history.source));
+    }
+    verdict
 }
 
 fn list(output: Output) -> Result<(), Failure> {
