@@ -222,6 +222,22 @@ async fn lost_writes_are_found_where_the_nodes_keep_no_record() {
     run.assert_verdict("no findings", 1, &found);
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_writes_are_a_lost_update_only_after_reads() {
+    let mut run = Run::partitioned("").await;
+    for dc in ["US", "EU"] {
+        for table in ["0", "app.homes"] {
+            run.redis(dc, &format!("SELECT {table}\nGET n"));
+            run.redis(dc, &format!("SELECT {table}\nSET n 1\nSET blind 1"));
+        }
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    let found = ["redis.db0", "app.homes"]
+        .map(|it| format!("in 1 key of table {it}\n  key n: both clients read the key"));
+    run.assert_verdict("no findings", 1, &[&found[0], &found[1]]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_that_two_datacenters_ran_on_one_key_is_inconclusive() {
     let mut run = Run::partitioned("").await;
@@ -383,7 +399,10 @@ fn a_step_that_fails_has_its_own_name_and_its_output_in_the_reports() {
 
     let (code, text) = run(&["--setup", failing, "--", "touch", "ran"]);
     assert!(code == 1 && text.contains("failed: application-setup\n"), "{text}");
-    assert!(read("j").contains("oversold by 7") && !path.join("ran").exists());
+    assert!(read("j").matches("oversold by 7").count() == 1 && !path.join("ran").exists());
+    for text in [text, read("j")] {
+        assert!(text.contains("replay: meridian chaos run s.toml --seed "), "{text}");
+    }
 
     fs::write(path.join("s.toml"), format!("{ONE_NODE}expect.that = ['no findings']")).unwrap();
     for command in ["run", "sim"] {
