@@ -66,7 +66,8 @@ fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<(
         "Conditional/PutIf" => put_if(decode(request)?, intent)?,
         "Kv/Delete" => {
             let request: v1::DeleteRequest = decode(request)?;
-            intent.writes.push(Write::put(Row::new(&request.table, &request.key), None, Ttl::Keep));
+            let delete = Write::put(Row::new(&request.table, &request.key), None, Ttl::Keep);
+            intent.writes.push(delete.only_if(None, None, request.write_id.as_deref()));
             request.consistency
         }
         "Kv/Touch" => {
@@ -190,12 +191,14 @@ fn list(request: v1::ListRequest, intent: &mut Intent) -> Option<i32> {
 
 fn commit(request: &v1::CommitBatchRequest, intent: &mut Intent) -> i32 {
     use v1::batch_step::Action;
+    let id = request.write_id.as_deref();
     for step in &request.steps {
         let (row, ttl) = (Row::new(&step.table, &step.key), ttl(step.expiry.as_ref()));
+        let put = |value| Write::put(row.clone(), value, ttl).only_if(None, None, id);
         match &step.action {
-            Some(Action::Item(it)) => item(&row, it, request.write_id.as_deref(), intent),
-            Some(Action::Put(value)) => intent.writes.push(Write::put(row, Some(&value[..]), ttl)),
-            Some(Action::Delete(_)) => intent.writes.push(Write::put(row, None, ttl)),
+            Some(Action::Item(it)) => item(&row, it, id, intent),
+            Some(Action::Put(value)) => intent.writes.push(put(Some(&value[..]))),
+            Some(Action::Delete(_)) => intent.writes.push(put(None)),
             _ => intent.writes.push(Write::change(row)),
         }
     }

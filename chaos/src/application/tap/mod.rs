@@ -190,6 +190,8 @@ impl Pending {
             log.journal.truncated(emptied, attempt);
         }
         if fate.is_some() {
+            // The notes of a collection's update belong to its write.
+            let noted = writes.first().map_or(attempt, |it| it.attempt(attempt));
             for mut write in writes {
                 let attempt = write.attempt(attempt);
                 write.take_notes().for_each(|note| log.journal.record(note, attempt));
@@ -198,7 +200,7 @@ impl Pending {
                 }
                 log.grants.record(write, attempt);
             }
-            notes.into_iter().for_each(|note| log.journal.record(note, attempt));
+            notes.into_iter().for_each(|note| log.journal.record(note, noted));
         }
         if error.is_none() {
             reads.into_iter().for_each(|row| log.journal.read(row, !is_unsure_read, attempt));

@@ -130,7 +130,8 @@ fn writes(
                 writes.extend(match &step["item"] {
                     Value::Null if !step["add"].is_null() => Some(Write::change(row)),
                     Value::Null => {
-                        Some(Write::put(row, bytes(&step["put"]).as_deref(), body_ttl(step)))
+                        let put = Write::put(row, bytes(&step["put"]).as_deref(), body_ttl(step));
+                        Some(put.only_if(None, None, id))
                     }
                     write => item(&row, write, id, notes),
                 });
@@ -147,7 +148,7 @@ fn writes(
                 None => {}
             }
             let touch = query_ttl(query).given().map(|it| Write::touch(row.clone(), Some(it)));
-            Some([Write::change(row)].into_iter().chain(touch).collect())
+            Some([Write::change(row).only_if(None, None, id)].into_iter().chain(touch).collect())
         }
         ["tables" | "keyspaces" | "conflicts", _, ..] => Some(vec![Write::default()]),
         _ => Some(Vec::new()),
