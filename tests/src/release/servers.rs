@@ -105,7 +105,10 @@ impl Servers {
     }
 
     /// Starts a node unless it is running, and does not wait for it.
-    pub(super) fn start_node(&mut self, index: usize, binary: &Path) -> Result<()> {
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub fn start_node(&mut self, index: usize, binary: &Path) -> Result<()> {
         if self.processes[index].is_none() {
             self.processes[index] = Some(self.spawn(binary, &self.nodes[index].name)?);
         }

@@ -296,8 +296,16 @@ async fn clients_continue(release: Release) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn ttls_of_0bb8e917_expire_and_can_be_changed() -> Result<()> {
     let (mut servers, _) = unpack_from(&Release::SECOND.file("data.tar.gz"), "", None)?;
-    // The hints have expired, so `hinted-persist` is left as a string with a TTL.
+    // Without its hint, `hinted-persist` is left as a string with a TTL. A node drops expired hints only
+    // once it trusts its clock, and until then would deliver them.
     roll_back_wals(&servers)?;
+    servers.start_node(0, &binary()?)?;
+    servers.start_node(1, &binary()?)?;
+    for node in &servers.nodes[..2] {
+        let hints = |fate: &str| metric(node, &format!("meridian_hints{{fate=\"{fate}\"}}"));
+        let have_expired = async || hints("found") > Some(0) && hints("pending") == Some(0);
+        eventually("the hints expire", have_expired).await.with_context(|| servers.logs())?;
+    }
     servers.start(&binary()?).await?;
     let node = &servers.nodes[0].clone();
     expect_replies(
