@@ -26,8 +26,8 @@ impl Chain {
         Self { operands: operands.wrapping_add(1), room }
     }
 
-    /// Whether its writer, who checks `every` so many operands, should collapse it. That copies the value, so it waits until the operands
-    /// are as large: a write then costs a multiple of its own size, whatever the value's.
+    /// Whether its writer, who checks `every` so many operands, should collapse it. That copies the
+    /// value, so it waits until the operands are as large as the value.
     pub(crate) fn is_due(self, every: u32) -> bool {
         let operands = u32::from(self.operands);
         operands > 0 && operands.is_multiple_of(every) && self.room == 0

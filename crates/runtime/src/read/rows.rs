@@ -109,6 +109,7 @@ impl RowReader {
                 let values = self.shown_values(table, key, &done.row).await;
                 return Ok((done, values));
             }
+            debug_assert!(function.is_some(), "a read that accepts no outline gets the row");
             // Whole rows answer where an outline cannot, and report the fault of a merge.
             if let Some(function) = function.take().filter(|_| !done.needs_rows)
                 && let Some(inputs) = done.row.merge_inputs(function, self.env.wall())

@@ -88,25 +88,37 @@ impl Replica {
             (self.env.wall(), kind == ReadKind::Data && request.known.is_none());
         let suffices = |it: &Summary| !needs_value || it.serves(request.function, now);
         let mut read = store.read_outline(row, &suffices)?;
-        self.note_outline(&read.version.row, (false, needs_value), || Some(row.clone()));
+        self.note_outline(&read.version.row, needs_value, || Some(row.clone()));
         if let Some(known) = &request.known {
             read.version.row = read.version.row.abridged(known);
         }
         Ok(read)
     }
 
-    /// Queues a row or an outline that is due for a new summary. A write only measures it.
+    /// Queues a row or an outline that was read, if a new summary would make that cheaper.
     pub(crate) fn note_outline(
         &self,
         row: &Row,
-        (is_measured, needs_value): (bool, bool),
+        needs_value: bool,
         name: impl FnOnce() -> Option<RowKey>,
     ) {
-        let is_due = match is_measured {
-            true => row.entries().len() >= MOST_LISTED,
-            false => is_summary_due(row, needs_value, self.env.wall()),
-        };
-        if let Some(name) = is_due.then(name).flatten() {
+        if is_summary_due(row, needs_value, self.env.wall())
+            && let Some(name) = name()
+        {
+            self.summaries.add(&name, needs_value);
+        }
+    }
+
+    /// As [`Self::note_outline`] for a write, which only measures the row and so tolerates a longer one.
+    pub(crate) fn note_measured(
+        &self,
+        row: &Row,
+        needs_value: bool,
+        name: impl FnOnce() -> Option<RowKey>,
+    ) {
+        if row.entries().len() >= MOST_LISTED
+            && let Some(name) = name()
+        {
             self.summaries.add(&name, needs_value);
         }
     }
@@ -122,7 +134,7 @@ impl Replica {
             None => self.store.read(name)?.row,
             Some(id) => {
                 let row = self.store.read_outline(name, &|it| it.serves(id, at))?.version.row;
-                self.note_outline(&row, (false, true), || Some(name.clone()));
+                self.note_outline(&row, true, || Some(name.clone()));
                 row
             }
         };
@@ -144,7 +156,7 @@ impl Replica {
     pub(crate) fn read_to_measure(&self, row: &RowKey) -> Result<Row, StoreError> {
         let stored = self.store.read_outline(row, &|_| true)?.version.row;
         // Otherwise the sampled writes would read a row whole, and its first reader would merge it all.
-        self.note_outline(&stored, (true, true), || Some(row.clone()));
+        self.note_measured(&stored, true, || Some(row.clone()));
         Ok(stored)
     }
 

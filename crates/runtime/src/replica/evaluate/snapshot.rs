@@ -102,7 +102,10 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         let row = row.map_err(|error| self.error(&error))?;
         self.note_read(key, subkey, &row);
         let name = || self.slot.row_key(key, subkey).ok();
-        self.evaluator.replica.note_outline(&row, (merged.is_none(), needed.is_some()), name);
+        match merged {
+            Some(_) => self.evaluator.replica.note_outline(&row, needed.is_some(), name),
+            None => self.evaluator.replica.note_measured(&row, false, name),
+        }
         Ok(row)
     }
 

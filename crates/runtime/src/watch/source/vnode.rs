@@ -358,7 +358,7 @@ impl WatchSource {
         let row = view.outline(&position, serves)?;
         if query.function.is_some() {
             let name = || Some(self.store.row_key(&query.table.def, key.clone()));
-            self.replica.note_outline(&row, (false, true), name);
+            self.replica.note_outline(&row, true, name);
         }
         let shown = row.for_readers();
         let visible = Vec::from_iter(shown.live(deltas.now));
