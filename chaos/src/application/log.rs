@@ -16,8 +16,12 @@ use crate::live::Start;
 const MAX_REQUESTS: usize = 2_000_000;
 
 /// The kinds of findings that need the taps.
-pub(crate) const TAPPED: [FindingKind; 2] =
-    [FindingKind::DiscardedWrites, FindingKind::DoubleGrants];
+pub(crate) const TAPPED: [FindingKind; 4] = [
+    FindingKind::DiscardedWrites,
+    FindingKind::DoubleGrants,
+    FindingKind::UndoneDeletes,
+    FindingKind::RepeatedWrites,
+];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finished {
@@ -57,7 +61,7 @@ impl Log {
     /// Forgets the requests so far, but not the conditional writes among them.
     pub(crate) fn restart(&mut self) {
         (self.requests, self.dropped, self.schema_changed) = (Vec::new(), 0, None);
-        self.journal = Journal::default();
+        self.journal.restart();
     }
 
     /// The node through which the application changed the schema, once it has stopped doing so.

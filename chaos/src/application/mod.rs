@@ -20,7 +20,7 @@ use meridian_types::NodeId;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
-pub(crate) use self::journal::{Journal, Loss, Timeline, Unrecorded};
+pub(crate) use self::journal::{Damage, Discarded, Journal, Key, Loss, Timeline, Unrecorded};
 pub(crate) use self::log::{Log, TAPPED};
 use self::tap::Reader;
 use crate::fault::Edge;

@@ -55,7 +55,8 @@ impl Run {
     /// Plays lines of a second, a datacenter, a process and Redis commands. A command gets `+OK`,
     /// or the reply after its `!`, or none if it ends with `?`. A command that begins with `/` is
     /// the path of a REST `POST` and its body. A line that ends with `?&` keeps its connection
-    /// open, until a line with the command `&` gives it `+OK`. The clock must be paused.
+    /// open, until a line with the command `&` gives it `+OK`. The command `x` closes the client's
+    /// side of that connection. The clock must be paused.
     pub(super) async fn of(lines: &str) -> Self {
         let (run, mut waiting) = (Self::new(), Vec::<Reader>::new());
         for line in lines.split("; ") {
@@ -65,6 +66,9 @@ impl Run {
             tokio::time::advance(run.at(second.parse().unwrap()) - Instant::now()).await;
             if commands == "&" {
                 waiting.remove(0).received(b"+OK\r\n");
+                continue;
+            } else if commands == "x" {
+                waiting[0].sent(b"");
                 continue;
             } else if commands.starts_with('/') {
                 let (path, body) = commands.split_once(' ').unwrap_or((commands, ""));

@@ -44,7 +44,10 @@ impl Page<'_> {
         if application.findings.is_empty() && !application.steps.is_empty() {
             let text = match history.incomplete {
                 Some(_) => "The run ended before it had examined the application's data.",
-                None => "No discarded write, sibling, failed merge or double grant was found.",
+                None => {
+                    "No discarded write, sibling, failed merge, double grant, undone delete or \
+                     repeated write was found."
+                }
             };
             writeln!(self.out, "<p>{text}</p>")?;
         }
@@ -70,7 +73,8 @@ impl Page<'_> {
                         0 => (finding.key.clone(), finding.reason.clone()),
                         _ => (String::new(), write.difference.clone()),
                     };
-                    let class = if fate == "discarded" { "write lost" } else { "write" };
+                    let is_lost = ["discarded", "undone"].contains(&fate.as_str());
+                    let class = if is_lost { "write lost" } else { "write" };
                     (class, [key, fate, dc, time, faults, value, note])
                 })
             });

@@ -74,12 +74,20 @@ impl Run {
         Self { folder, process }
     }
 
-    /// Starts with the `lww` table `app.homes`, and waits for a partition of 5 s.
+    /// Starts with the `lww` table `app.homes`, the lattice `app.most` and the resolver
+    /// `app.texts`, and waits for a partition of 5 s.
     async fn partitioned(more_faults: &str) -> Self {
-        let (scenario, _) = TWO_SITES.split_once("fault").unwrap();
+        Self::partitioned_for("10s", more_faults).await
+    }
+
+    /// The same in a run of another length.
+    async fn partitioned_for(length: &str, more_faults: &str) -> Self {
+        let scenario = TWO_SITES.split_once("fault").unwrap().0.replace("10s", length);
         let cut = "{ kind = 'partition', from = 'us', to = 'eu', at = '2s', for = '5s' }";
-        let setup =
-            "$MERIDIAN table create app.homes --policy lww --address $CHAOS_GRPC_US; mkfifo done";
+        let setup = "export MERIDIAN_ADDRESS=$CHAOS_GRPC_US; mkfifo done
+            $MERIDIAN table create app.homes --policy lww
+            $MERIDIAN table create app.most --policy merge:max
+            $MERIDIAN table create app.texts --policy merge:three-way-text";
         let run = Self::start(
             &format!("{scenario}fault = [{cut}, {more_faults}]"),
             setup,
@@ -224,18 +232,122 @@ async fn lost_writes_are_found_where_the_nodes_keep_no_record() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn equal_writes_are_a_lost_update_only_after_reads() {
+async fn equal_writes_are_a_lost_update_only_after_reads_of_a_value() {
     let mut run = Run::partitioned("").await;
     for dc in ["US", "EU"] {
-        for table in ["0", "app.homes"] {
-            run.redis(dc, &format!("SELECT {table}\nGET n"));
-            run.redis(dc, &format!("SELECT {table}\nSET n 1\nSET blind 1"));
+        for table in ["0", "app.homes", "app.texts", "app.most"] {
+            run.redis(dc, &format!("SELECT {table}\nSET n 5\nSET blind 1"));
+            run.redis(dc, &format!("SELECT {table}\nGET n\nGET page"));
+            run.redis(dc, &format!("SELECT {table}\nSET n 6\nSET page html"));
+        }
+        let client =
+            Client::builder(ClientOptions::new([run.variable(&format!("CHAOS_GRPC_{dc}"))]));
+        let homes = client.connect().await.unwrap().table("app.homes").unwrap();
+        homes.get("sdk").await.unwrap();
+        homes.put("sdk", "html").await.unwrap();
+        for (method, body) in [("GET", ""), ("PUT", "html")] {
+            let head =
+                format!("Host: localhost\nConnection: close\nContent-Length: {}", body.len());
+            let request = format!("{method} /v1/kv/app/homes/rest HTTP/1.1\n{head}\n\n{body}");
+            send(&run.variable(&format!("CHAOS_REST_{dc}")), &request);
         }
     }
     assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
-    let found = ["redis.db0", "app.homes"]
+    let found = ["redis.db0", "app.homes", "app.texts"]
         .map(|it| format!("in 1 key of table {it}\n  key n: both clients read the key"));
-    run.assert_verdict("no findings", 1, &[&found[0], &found[1]]);
+    run.assert_verdict("no findings", 1, &[&found[0], &found[1], &found[2]]);
+    assert!(!run.read("log").contains("of table app.most"), "{}", run.read("log"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_that_an_unseen_write_outlives_is_found() {
+    let mut run = Run::partitioned("").await;
+    for (dc, command) in [("US", "SET session 7"), ("EU", "DEL session")] {
+        for table in ["0", "app.homes", "app.most"] {
+            run.redis(dc, &format!("SELECT {table}\n{command}"));
+        }
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    let found = ["redis.db0", "app.homes", "app.most"]
+        .map(|it| format!("undone deletes in 1 key of table {it}\n  key session: the delete"));
+    let parts = [&found[0], &found[1], &found[2], "survived   us", "undone     eu", "EACH_QUORUM"];
+    run.assert_verdict("no findings", 1, &parts);
+    run.assert_verdict("no discarded writes", 0, &[]);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn an_increment_that_is_retried_after_a_failover_is_found() {
+    let mut run =
+        Run::partitioned("{ kind = 'cut-clients', node = 'us', at = '5s', for = '4s' }").await;
+    let mut us = TcpStream::connect(run.variable("CHAOS_RESP_US")).unwrap();
+    // The reply shows that the proxy has found the connection's process.
+    us.write_all(b"PING\r\n").unwrap();
+    us.read_exact(&mut [0; 7]).unwrap();
+    run.logged("fault: us-1 cut-clients").await;
+    us.write_all(b"INCR visits\r\n").unwrap();
+    drop(us);
+    run.redis("EU", "INCR visits\nINCR other");
+    run.logged("ended: us-1 cut-clients").await;
+    let address = run.variable("CHAOS_RESP_EU");
+    let is_doubled = async || send(&address, "GET visits\nQUIT\n").starts_with("$1\r\n2");
+    eventually("both attempts have counted", is_doubled).await.unwrap();
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    let found = "repeated writes in 1 key of table redis.db0";
+    assert!(
+        run.read("log").contains(found) && run.read("r").contains(found),
+        "{}",
+        run.read("log")
+    );
+    run.assert_verdict("no repeated writes", 1, &["key visits", "first      us", "again      eu"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_discarded_write_is_shown_with_the_write_that_won() {
+    let mut run = Run::partitioned("").await;
+    for (dc, value) in [("US", "first"), ("EU", "second")] {
+        run.redis(dc, &format!("SELECT app.homes\nSET ann {value}"));
+    }
+    run.healed().await;
+    let address = run.variable("CHAOS_RESP_US");
+    let has_arrived =
+        async || send(&address, "SELECT app.homes\nGET ann\nQUIT\n").contains("second");
+    eventually("the write of eu has arrived", has_arrived).await.unwrap();
+    run.redis("US", "SELECT app.homes\nSET ann third");
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no findings", 1, &["current    us", "won        eu", "discarded  us"]);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_conflict_of_a_key_does_not_hide_its_equal_update() {
+    let again = "{ kind = 'partition', from = 'eu', to = 'us', at = '11s', for = '4s' }";
+    let mut run = Run::partitioned_for("15s", again).await;
+    for (dc, value) in [("US", "4"), ("EU", "5")] {
+        run.redis(dc, &format!("SELECT app.homes\nSET n {value}"));
+    }
+    run.logged("fault: eu-1 <-> us-1 cut").await;
+    for dc in ["EU", "US"] {
+        run.redis(dc, "SELECT app.homes\nGET n");
+        run.redis(dc, "SELECT app.homes\nSET n 6");
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict(
+        "no findings",
+        1,
+        &["key n: both clients", "discarded  eu", "discarded  us"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn findings_that_an_undecoded_connection_may_have_prevented_are_inconclusive() {
+    let mut run = Run::partitioned("").await;
+    run.redis("US", "SET lock us NX");
+    // The tap does not follow the writes of a connection that has subscribed.
+    send(&run.variable("CHAOS_RESP_US"), "SUBSCRIBE c\nUNSUBSCRIBE\nDEL lock\nQUIT\n");
+    run.redis("EU", "SET lock eu NX");
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no findings", 2, &["1 connections could not be decoded"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,7 @@ mod release;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::Duration;
 
 use meridian_types::{DcId, NodeId};
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::release::{Events, Proof};
-use super::journal::{Effect, Journal, Note, Sender, Timeline};
+use super::journal::{Again, Effect, Journal, Note, Sender, Timeline};
 use super::{ADVICE, ShowSortKey, shown, shown_key};
 use crate::history::{Finding, FindingKind, Findings, FoundWrite, Gap};
 
@@ -150,6 +151,12 @@ impl Write {
         Self { leaves, ttl: ttl.map_or(Ttl::NEVER, Ttl::After), effect, ..Self::change(row) }
     }
 
+    /// An addition to a bounded counter, over which a concurrent delete wins.
+    pub(super) fn bounded(row: Row, amount: impl Display, write_id: Option<&[u8]>) -> Self {
+        let effect = Effect::step(format!("add {amount}").as_bytes(), Again::Applies);
+        Self { effect: Some(effect), ..Self::change(row) }.only_if(None, None, write_id)
+    }
+
     /// The change that a note describes, which the journal has already. A field is part of its key.
     pub(super) fn noted((row, effect): &Note) -> Option<Self> {
         let row = row.as_ref()?;
@@ -161,8 +168,8 @@ impl Write {
             (Effect::Assign { hash, .. }, Some(name)) => {
                 (Some(State::Field(name, *hash)), Ttl::Keep)
             }
-            (Effect::Remove, None) => (Some(State::Absent), Ttl::Keep),
-            (Effect::Remove, Some(name)) => (Some(State::Field(name, None)), Ttl::Keep),
+            (Effect::Remove(_), None) => (Some(State::Absent), Ttl::Keep),
+            (Effect::Remove(_), Some(name)) => (Some(State::Field(name, None)), Ttl::Keep),
             (Effect::Expire(ttl), _) => {
                 return Some(Self { effect: None, ..Self::touch(key, *ttl) });
             }
@@ -184,15 +191,23 @@ impl Write {
 
     /// Adds the condition and the write id, if there are any.
     pub(super) fn only_if(
-        self,
+        mut self,
         expects: Option<State>,
         value: Option<&[u8]>,
         write_id: Option<&[u8]>,
     ) -> Self {
+        if matches!(expects, Some(State::Value(_) | State::Version(_))) {
+            self.require_value();
+        }
         let id = write_id.filter(|id| !id.is_empty()).map(xxh3_64);
         let condition =
             |expects| Condition { expects, listed: Box::new([]), value: value.map(shown) };
         Self { condition: expects.map(condition), id, ..self }
+    }
+
+    /// Notes that it applies only if its key has a value.
+    pub(super) fn require_value(&mut self) {
+        self.effect.iter_mut().for_each(Effect::require_value);
     }
 
     /// The request's attempt as that of this write.

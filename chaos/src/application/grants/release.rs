@@ -65,9 +65,10 @@ impl<'a> Events<'a> {
         };
         let mut others = between.iter().chain(before.iter().rev()).copied().chain(self.anywhere);
         let Context { journal, timeline, .. } = self.context;
+        let is_blind = journal.is_blind_between(a.attempt.began, Some(b.attempt.ended));
         match proof {
             Proof::Yes => Proof::Yes,
-            Proof::No if !others.any(may_have_ended) => Proof::No,
+            Proof::No if !is_blind && !others.any(may_have_ended) => Proof::No,
             // The condition held on a replica that knew the first grant, so the doubt is settled.
             _ if [a, setter].iter().all(|it| journal.has_seen(b, it, timeline)) => Proof::Yes,
             _ => Proof::Maybe,

@@ -1,10 +1,13 @@
+use std::time::Duration;
+
 use super::*;
 use crate::application::testing::Run;
-use crate::history::FindingKind::{self, DiscardedWrites, DoubleGrants};
+use crate::history::FindingKind::{self, DiscardedWrites, DoubleGrants, UndoneDeletes};
 
 const TAKE: &str = "EVAL redis.call('DECR',KEYS[1]) 1";
 
-/// The worst loss after [`Run::of`], and the kinds of findings that may be hidden.
+/// The worst loss after [`Run::of`], and the kinds of findings that may be hidden. Whatever hides
+/// a discarded write also hides an undone delete.
 async fn play(lines: &str, is_typed: bool) -> (Option<Loss>, Vec<FindingKind>) {
     let run = Run::of(lines).await;
     let (timeline, journal, listed) = (run.timeline(), &run.log.lock().journal, run.at(30.0));
@@ -12,12 +15,17 @@ async fn play(lines: &str, is_typed: bool) -> (Option<Loss>, Vec<FindingKind>) {
         table: "redis.db0",
         is_typed,
         has_siblings: false,
+        has_lattice: false,
+        recorded: &BTreeSet::new(),
         default_ttl: None,
         kept_since: Some(run.at(3.0)),
         listed,
     };
-    let loss = journal.losses(table, &timeline).map(|(_, loss, _)| loss).max();
-    (loss, journal.unread(&timeline).into_iter().flat_map(|gap| gap.hides).collect())
+    let loss = journal.losses(table, &timeline).map(|it| it.loss).max();
+    let mut hidden = Vec::from_iter(journal.unread(&timeline).into_iter().flat_map(|it| it.hides));
+    assert!(hidden.contains(&UndoneDeletes) || !hidden.contains(&DiscardedWrites));
+    hidden.retain(|it| *it != UndoneDeletes);
+    (loss, hidden)
 }
 
 async fn assert_losses(is_typed: bool, cases: &[(&str, Option<Loss>)]) {
@@ -45,7 +53,6 @@ async fn an_assignment_is_lost_if_the_next_one_cannot_have_seen_it() {
         ("1 us 1 SET k a; 12 eu 2 SET k b; 25 us 1 SET k c", None),
         ("1 us 1 CONSISTENCY SERIAL, SET k a; 1.02 eu 2 CONSISTENCY SERIAL, SET k b", None),
         ("11 us 1 SET k a; 12 eu 2 SET k b; 13 eu 2 SET k a", None),
-        ("11 us 1 SET k a; 12 eu 2 DEL k", None),
         ("11 us 1 HSET k f a; 12 us 1 DEL k; 13 eu 2 HSET k f b", None),
         ("11 us 1 HSET k f a, INCR n; 12 eu 2 HSET k g b, INCR n", None),
     ];
@@ -56,7 +63,7 @@ async fn an_assignment_is_lost_if_the_next_one_cannot_have_seen_it() {
 async fn a_write_whose_record_has_expired_is_lost_if_it_was_alive() {
     let cases = [
         ("11 us 1 SET k a EX 2; 12 eu 2 SET k b", LOST),
-        ("11 us 1 SET k a, PEXPIRE k 2000; 12 eu 2 DEL k", LOST),
+        ("11 us 1 SET k a, PEXPIRE k 2000; 12 eu 2 DEL k!:1", LOST),
         ("11 us 1 SET k a EX 2; 14 eu 2 SET k b", None),
         ("11 us 1 SET k a, EXPIRE k 2; 14 eu 2 SET k b", None),
         // The table still lists this one.
@@ -150,9 +157,17 @@ async fn a_write_from_before_the_records_began_is_compared() {
 fn a_discarded_write_that_was_not_seen_is_certain_only_if_no_client_can_have_failed_over() {
     let run = Run::new();
     let judge = |dc, written: u64, current: u64, skew| {
-        let (write, skew) = ((dc, written * 1_000, None), Duration::from_secs(skew));
-        let current = (Some(current * 1_000), skew);
-        Journal::default().judge_discarded(("a.t", b"k", None), write, current, &run.timeline())
+        let discarded = Discarded {
+            table: "a.t",
+            key: b"k",
+            sort_key: None,
+            datacenter: dc,
+            value: None,
+            written_ms: written * 1_000,
+            current_ms: Some(current * 1_000),
+            skew: Duration::from_secs(skew),
+        };
+        discarded.judge(&Journal::default(), &run.timeline()).0
     };
     let certain = [judge("us", 11, 14, 0), judge("us", 19, 20, 0), judge("eu", 11, 14, 0)];
     assert_eq!(certain, [Loss::Certain; 3]);
@@ -240,7 +255,8 @@ async fn a_delete_with_or_without_a_context_removes_its_key() {
     for delete in ["MERIDIAN.DEL k", "MERIDIAN.DEL k CTX c"] {
         let own = format!("11 us 1 SET k a; 12 us 1 {delete}; 13 eu 2 SET k b");
         assert_losses(true, &[(&own, None)]).await;
-        assert_losses(false, &[(&format!("11 us 1 SET k a EX 2; 12 eu 2 {delete}"), LOST)]).await;
+        assert_losses(false, &[(&format!("11 us 1 SET k a EX 2; 12 eu 2 {delete}!:1"), LOST)])
+            .await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::{Attempt, Entry, Fate, Journal, Timeline};
+use super::{Attempt, Entry, Fate, Timeline};
 
 /// What a request truncates or drops.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,22 +14,31 @@ pub(in crate::application) enum Emptied {
     Unknown,
 }
 
-impl Journal {
-    pub(in crate::application) fn truncated(&mut self, emptied: Emptied, attempt: Attempt) {
-        if !self.is_full() {
-            let name = if let Emptied::Table(name) = &emptied { name.capacity() } else { 0 };
-            self.bytes += 2 * size_of::<(Emptied, Attempt)>() + name;
-            self.truncations.push((emptied, attempt));
-        }
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Truncations {
+    all: Vec<(Emptied, Attempt)>,
+    bytes: usize,
+}
+
+impl Truncations {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    /// When a table last may have been emptied, which loses the records of its conflicts too.
-    pub(crate) fn last_truncation(&self, table: &str) -> Option<Instant> {
-        self.truncations_of(table).map(|(_, it)| it.ended).max()
+    pub(super) fn record(&mut self, emptied: Emptied, attempt: Attempt) {
+        let name = if let Emptied::Table(name) = &emptied { name.capacity() } else { 0 };
+        self.bytes += 2 * size_of::<(Emptied, Attempt)>() + name;
+        self.all.push((emptied, attempt));
     }
 
-    fn truncations_of(&self, table: &str) -> impl Iterator<Item = &(Emptied, Attempt)> {
-        self.truncations.iter().filter(move |(emptied, _)| match emptied {
+    /// When a table last may have been emptied.
+    pub(super) fn last(&self, table: &str) -> Option<Instant> {
+        self.of(table).map(|(_, it)| it.ended).max()
+    }
+
+    fn of(&self, table: &str) -> impl Iterator<Item = &(Emptied, Attempt)> {
+        self.all.iter().filter(move |(emptied, _)| match emptied {
             Emptied::Table(name) => name == table,
             Emptied::Databases => table.starts_with("redis.db"),
             Emptied::Unknown => true,
@@ -37,13 +46,13 @@ impl Journal {
     }
 
     /// Whether a truncation removed `write`, and `later` then went to the new table.
-    pub(super) fn is_truncated_between(
+    pub(super) fn is_between(
         &self,
         table: &str,
         [write, later]: [&Entry; 2],
         timeline: &Timeline<'_>,
     ) -> bool {
-        self.truncations_of(table).any(|(emptied, it)| {
+        self.of(table).any(|(emptied, it)| {
             *emptied != Emptied::Unknown
                 && it.fate == Fate::Acknowledged
                 && write.attempt.ended <= it.began
@@ -54,15 +63,16 @@ impl Journal {
     }
 
     /// Whether a truncation may have run between two writes.
-    pub(super) fn may_be_truncated_between(
-        &self,
-        table: &str,
-        [write, later]: [&Entry; 2],
-    ) -> bool {
-        self.truncations_of(table).any(|(_, it)| {
+    pub(super) fn may_be_between(&self, table: &str, [write, later]: [&Entry; 2]) -> bool {
+        self.may_be_within(table, write.attempt.began, later.attempt.ended)
+    }
+
+    /// Whether a truncation may have run between two times.
+    pub(super) fn may_be_within(&self, table: &str, after: Instant, before: Instant) -> bool {
+        self.of(table).any(|(_, it)| {
             it.fate != Fate::Failed
-                && it.began <= later.attempt.ended
-                && (it.fate == Fate::Open || write.attempt.began <= it.ended)
+                && it.began <= before
+                && (it.fate == Fate::Open || after <= it.ended)
         })
     }
 }

@@ -20,6 +20,8 @@ fn notes(intent: Intent) -> String {
         });
         match effect {
             Effect::Assign { text, .. } => format!("{place}: = {text}"),
+            Effect::Update { text, again, .. } => format!("{place}: {text} ({again:?})"),
+            Effect::Remove(_) => format!("{place}: Remove"),
             other => format!("{place}: {other:?}"),
         }
     };
@@ -31,18 +33,22 @@ fn rest_updates_of_collections_are_noted() {
     let cases = [
         ("maps/a/t/k%201", r#"{"remove":["g"],"set":{"f":"v"}}"#, "k 1/g: Remove, k 1/f: = v"),
         ("maps/a/t/k", r#"{"set":[{"name":{"base64":"/w=="},"value":"v"}]}"#, r"k/\xff: = v"),
-        ("maps/a/t/k", r#"{"increment":{"f":1}}"#, ""),
+        ("maps/a/t/k", r#"{"increment":{"f":1}}"#, "k/f: increment 1 (Applies)"),
         ("maps/a/t/k", "{", "k: Unknown"),
         ("sorted-sets/a/t/k", r#"{"remove":["n"],"add":{"m":1.5}}"#, "k/n: Remove, k/m: = 1.5"),
         ("sorted-sets/a/t/k?field=f", r#"{"add":{"m":1}}"#, "k: Unknown"),
-        ("sorted-sets/a/t/k", r#"{"pop":{"lowest":1}}"#, "k: Decide"),
-        ("sets/a/t/k", r#"{"add":["m"],"remove":["n"]}"#, ""),
-        ("sets/a/t/k?ttl=2s", r#"{"add":["m"]}"#, "k: Expire(Some(2s))"),
-        ("sets/a/t/k", r#"{"pop":1}"#, "k: Decide"),
-        ("counters/a/t/k", r#"{"increment":1}"#, ""),
-        ("lists/a/t/k", r#"{"push":{"values":["v"]}}"#, ""),
-        ("lists/a/t/k", r#"{"pop":{}}"#, "k: Decide"),
-        ("lists/a/t/k", r#"{"move":{"destination":"j"}}"#, "k: Decide"),
+        (
+            "sorted-sets/a/t/k",
+            r#"{"pop":{"lowest":1}}"#,
+            r#"k: Decide, k: pop {"lowest":1} (Applies)"#,
+        ),
+        ("sets/a/t/k", r#"{"add":["m"],"remove":["n"]}"#, r#"k/n: Remove, k/m: add "m" (Nothing)"#),
+        ("sets/a/t/k?ttl=2s", r#"{"add":["m"]}"#, r#"k: Expire(Some(2s)), k/m: add "m" (Nothing)"#),
+        ("sets/a/t/k", r#"{"pop":1}"#, "k: Decide, k: pop 1 (Applies)"),
+        ("counters/a/t/k", r#"{"increment":1}"#, "k: increment 1 (Applies)"),
+        ("lists/a/t/k", r#"{"push":{"values":["v"]}}"#, r#"k: push {"values":["v"]} (Applies)"#),
+        ("lists/a/t/k", r#"{"pop":{}}"#, "k: Decide, k: pop {} (Applies)"),
+        ("lists/a/t/k", r#"{"move":{}}"#, "k: Decide, k: move {} (Applies)"),
         ("lists/a/t/k", r#"{"set":{"index":0,"value":"v"}}"#, "k: Unknown"),
     ];
     for (path, body, expected) in cases {
@@ -79,14 +85,16 @@ fn grpc_changes_of_collections_are_noted() {
         (step(None, Operation::Unscore("m".into())), "k/m: Remove"),
         (step(None, Operation::ExpireAtMs(0)), "k: Expire(Some(0ns))"),
         (step(None, Operation::Persist(true)), "k: Expire(None)"),
-        (step(None, Operation::Insert("m".into())), ""),
+        (step(None, Operation::Insert("m".into())), "k/m: add m (Nothing)"),
+        (step(None, Operation::Remove("m".into())), "k/m: Remove"),
+        (step(Some("f"), Operation::Add(2)), "k/f: increment 2 (Applies)"),
         (only(step(Some("f"), Operation::Set("v".into()))), "k/f: Unknown"),
         (only(step(None, Operation::Add(1))), "k: Decide"),
     ];
     for (step, expected) in cases {
         assert_eq!(change(|it| it.steps.push(step.clone())), expected, "{step:?}");
     }
-    assert_eq!(change(|it| it.pop = Some(v1::Pop::default())), "k: Decide");
+    assert_eq!(change(|it| it.pop = Some(v1::Pop::default())), "k: Decide, k: pop (Applies)");
     assert_eq!(change(|it| it.condition = v1::Condition::Absent.into()), "k: Grant");
     assert_eq!(notes(grpc_requests::intent("Kv/Change", None)), "anywhere: Unknown");
 }
@@ -94,11 +102,11 @@ fn grpc_changes_of_collections_are_noted() {
 #[test]
 fn grpc_commands_of_lists_are_noted() {
     let cases = [
-        (List::Push(Default::default()), ""),
+        (List::Push(Default::default()), "k: push  (Applies)"),
         (List::Length(Default::default()), ""),
-        (List::Pop(Default::default()), "k: Decide"),
+        (List::Pop(Default::default()), "k: Decide, k: pop (Applies)"),
         (List::PopExpected(Default::default()), "k: Decide"),
-        (List::Move(Default::default()), "k: Decide"),
+        (List::Move(Default::default()), "k: Decide, k: pop (Applies)"),
         (List::Set(Default::default()), "k: Unknown"),
     ];
     for (operation, expected) in cases {

@@ -21,6 +21,44 @@ const MAX_BATCH_BYTES: usize = 16 << 20;
 /// How a response begins whose first field, `applied`, is true. All conditional writes have one.
 const APPLIED: [u8; 2] = [0x08, 0x01];
 
+/// The type of a response that shows what keys hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shape {
+    Values,
+    Versions,
+    EachValues,
+    Elements,
+    Items,
+}
+
+impl Shape {
+    /// Whether each key had a value. `None` if the response cannot be decoded.
+    fn found(self, response: &[u8]) -> Option<Vec<bool>> {
+        use v1::get_result::Result::Ok as Got;
+        Some(match self {
+            Self::Values => vec![!v1::GetResponse::decode(response).ok()?.values.is_empty()],
+            Self::Versions => {
+                let found = v1::VersionsResponse::decode(response).ok()?.result;
+                vec![found.is_some_and(|it| !it.values.is_empty())]
+            }
+            Self::EachValues => {
+                let results = v1::MultiGetResponse::decode(response).ok()?.results.into_iter();
+                results
+                    .map(|it| matches!(it.result, Some(Got(it)) if !it.values.is_empty()))
+                    .collect()
+            }
+            Self::Elements => {
+                let found = v1::ReadKeyResponse::decode(response).ok()?;
+                vec![!found.elements.is_empty() || found.count > 0]
+            }
+            Self::Items => {
+                let found = v1::ReadItemsResponse::decode(response).ok()?;
+                vec![!found.items.is_empty() || found.count > 0]
+            }
+        })
+    }
+}
+
 /// The calls of one stream.
 #[derive(Default)]
 pub(super) struct Calls {
@@ -97,7 +135,10 @@ pub(super) fn unary_intent(request: &Message) -> Option<Intent> {
 
 pub(super) fn unary_outcome(response: &Message, answer: Answer) -> Outcome {
     match response.header("grpc-status") {
-        "0" => success(only_message(response).unwrap_or_default(), answer),
+        "0" => match (only_message(response), answer) {
+            (None, Answer::Found(_)) => Outcome::Done,
+            (message, _) => success(message.unwrap_or_default(), answer),
+        },
         status => {
             let details = response.header("grpc-status-details-bin").trim_end_matches('=');
             error(&STANDARD_NO_PAD.decode(details).unwrap_or_default(), status)
@@ -108,7 +149,8 @@ pub(super) fn unary_outcome(response: &Message, answer: Answer) -> Outcome {
 fn success(response: &[u8], answer: Answer) -> Outcome {
     let is_ok = |it: &v1::WriteResult| matches!(it.result, Some(v1::write_result::Result::Ok(_)));
     match answer {
-        Answer::Nothing => Outcome::Done,
+        Answer::Nothing | Answer::Json => Outcome::Done,
+        Answer::Found(shape) => shape.found(response).map_or(Outcome::Done, Outcome::Found),
         Answer::Applied => Outcome::applied(response.starts_with(&APPLIED)),
         Answer::Results => match v1::BatchResponse::decode(response) {
             Ok(batch) if batch.results.iter().all(is_ok) => Outcome::Done,

@@ -1,20 +1,30 @@
 //! What the requests of gRPC methods read and write.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use meridian_client_wire::{Message, v1};
 use meridian_types::ConsistencyLevel;
 
-use super::{Answer, Intent};
+use super::grpc::Shape;
+use super::{Answer, Intent, Scope};
 use crate::application::grants::{Row, State, Ttl, Write, until};
-use crate::application::journal::{Effect, Emptied};
+use crate::application::journal::{Again, Effect, Emptied, Removal};
 
 const PRESENT: i32 = v1::Condition::Present as i32;
 
 /// `request` is `None` if it was compressed or too long to keep.
 pub(super) fn intent(method: &str, request: Option<&[u8]>) -> Intent {
-    let mut intent =
-        Intent { reads: reads(method, request).unwrap_or_default(), ..Intent::default() };
+    let (answer, scope) = match method {
+        "Kv/Get" => (Answer::Found(Shape::Values), Scope::Whole),
+        "Conditional/GetVersions" => (Answer::Found(Shape::Versions), Scope::Whole),
+        "Kv/MultiGet" => (Answer::Found(Shape::EachValues), Scope::Whole),
+        "Kv/ReadKey" => (Answer::Found(Shape::Elements), Scope::Part),
+        "Items/Read" => (Answer::Found(Shape::Items), Scope::Part),
+        _ => Default::default(),
+    };
+    let reads = reads(method, request).unwrap_or_default();
+    let mut intent = Intent { reads, scope, answer, ..Intent::default() };
     if writes(method, request, &mut intent).is_none() {
         intent.writes.push(Write::unread());
     }
@@ -66,7 +76,10 @@ fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<(
         "Conditional/PutIf" => put_if(decode(request)?, intent)?,
         "Kv/Delete" => {
             let request: v1::DeleteRequest = decode(request)?;
-            let delete = Write::put(Row::new(&request.table, &request.key), None, Ttl::Keep);
+            let mut delete = Write::put(Row::new(&request.table, &request.key), None, Ttl::Keep);
+            if request.report_existed {
+                delete.effect = Some(Effect::Remove(Removal::IfFound));
+            }
             intent.writes.push(delete.only_if(None, None, request.write_id.as_deref()));
             request.consistency
         }
@@ -78,6 +91,12 @@ fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<(
         }
         "Kv/Change" => change(&decode(request)?, intent),
         "Lists/Run" => list(decode(request)?, intent)?,
+        "BoundedCounters/Add" => {
+            let request: v1::AddBoundedRequest = decode(request)?;
+            let row = Row::new(&request.table, &request.key);
+            intent.writes.push(Write::bounded(row, request.amount, request.write_id.as_deref()));
+            request.consistency
+        }
         "Kv/Batch" => {
             let request: v1::BatchRequest = decode(request)?;
             intent.writes.extend(request.items.iter().map(|item| put(&request.table, item, None)));
@@ -122,10 +141,12 @@ fn put_request(
     intent: &mut Intent,
 ) -> Option<i32> {
     let expects = expects.or(absent(request.condition));
-    intent.writes.push(put(&request.table, request.item.as_ref()?, expects));
+    let mut put = put(&request.table, request.item.as_ref()?, expects);
     if request.condition == PRESENT {
         intent.answer = Answer::Applied;
+        put.require_value();
     }
+    intent.writes.push(put);
     Some(request.consistency)
 }
 
@@ -151,6 +172,11 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
     for step in &request.steps {
         let place = step.field.as_ref().map_or_else(|| row.clone(), |field| row.item(field));
         let score = |it: &v1::ScoredMember| Effect::score(it.score.to_string().as_bytes());
+        let increment = |by: &dyn Display| {
+            Effect::addition(format!("increment {by}").as_bytes(), Again::Applies)
+        };
+        let member =
+            |name: &[u8]| if step.field.is_some() { place.clone() } else { row.item(name) };
         let (place, effect) = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
             Some(Operation::ExpireAtMs(at)) => (row.clone(), Effect::Expire(Some(until(*at)))),
             Some(Operation::Persist(_)) => (row.clone(), Effect::Expire(None)),
@@ -159,15 +185,28 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
             }
             _ if step.only.is_some() => (place, Effect::Decide),
             Some(Operation::Set(value)) => (place, Effect::put(Some(&value[..]), None)),
-            Some(Operation::Clear(_) | Operation::Delete(_)) => (place, Effect::Remove),
+            Some(Operation::Clear(_) | Operation::Delete(_)) => (place, Effect::put(None, None)),
             Some(Operation::Score(_)) if step.field.is_some() => (place, Effect::Unknown),
             Some(Operation::Score(it)) => (row.item(&it.member), score(it)),
-            Some(Operation::Unscore(it)) if step.field.is_none() => (row.item(it), Effect::Remove),
+            Some(Operation::Unscore(it) | Operation::Remove(it)) if step.field.is_none() => {
+                (row.item(it), Effect::put(None, None))
+            }
+            Some(Operation::Add(by)) => (place, increment(by)),
+            Some(Operation::AddFloat(by)) => (place, increment(by)),
+            Some(Operation::Grow(by)) => (place, increment(by)),
+            Some(Operation::Raise(it)) => (member(&it.member), increment(&it.score)),
+            Some(Operation::Insert(it) | Operation::InsertForGood(it)) => {
+                (member(it), Effect::addition(&[b"add ", &it[..]].concat(), Again::Nothing))
+            }
+            Some(Operation::Assign(value)) => (place, Effect::addition(value, Again::Nothing)),
             _ => continue,
         };
         intent.notes.push((Some(place), effect));
     }
-    intent.notes.extend(request.pop.as_ref().map(|_| (Some(row.clone()), Effect::Decide)));
+    if request.pop.is_some() {
+        let effects = [Effect::Decide, Effect::step(b"pop", Again::Applies)];
+        intent.notes.extend(effects.map(|it| (Some(row.clone()), it)));
+    }
     if request.condition == PRESENT {
         intent.answer = Answer::Applied;
     }
@@ -180,12 +219,20 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
 fn list(request: v1::ListRequest, intent: &mut Intent) -> Option<i32> {
     use v1::list_command::Operation;
     let command = request.command?;
-    let effect = match command.operation? {
-        Operation::Pop(_) | Operation::PopExpected(_) | Operation::Move(_) => Some(Effect::Decide),
-        Operation::Set(_) => Some(Effect::Unknown),
-        _ => None,
+    let step = |text: &[u8]| Effect::step(text, Again::Applies);
+    let effects = match command.operation? {
+        Operation::Push(it) => {
+            vec![Effect::addition(&[b"push ", &it.values.join(&b' ')[..]].concat(), Again::Applies)]
+        }
+        Operation::Insert(it) => vec![step(&[b"insert ", &it.value[..]].concat())],
+        Operation::Pop(_) | Operation::Move(_) => vec![Effect::Decide, step(b"pop")],
+        Operation::PopExpected(_) => vec![Effect::Decide],
+        Operation::Set(_) => vec![Effect::Unknown],
+        _ => return Some(request.consistency),
     };
-    intent.notes.extend(effect.map(|it| (Some(Row::new(&request.table, &command.key)), it)));
+    let row = Row::new(&request.table, &command.key);
+    intent.notes.extend(effects.into_iter().map(|it| (Some(row.clone()), it)));
+    intent.writes.push(Write::change(row).only_if(None, None, request.write_id.as_deref()));
     Some(request.consistency)
 }
 
@@ -199,6 +246,7 @@ fn commit(request: &v1::CommitBatchRequest, intent: &mut Intent) -> i32 {
             Some(Action::Item(it)) => item(&row, it, id, intent),
             Some(Action::Put(value)) => intent.writes.push(put(Some(&value[..]))),
             Some(Action::Delete(_)) => intent.writes.push(put(None)),
+            Some(Action::Add(amount)) => intent.writes.push(Write::bounded(row, *amount, id)),
             _ => intent.writes.push(Write::change(row)),
         }
     }
@@ -231,7 +279,7 @@ fn item(partition: &Row, write: &v1::ItemWrite, write_id: Option<&[u8]>, intent:
         Some(Action::Delete(_)) => put(None),
         Some(Action::Touch(_)) => Write::touch(row.clone(), ttl.given()),
         Some(_) => {
-            intent.notes.push((Some(partition.clone()), Effect::Remove));
+            intent.notes.push((Some(partition.clone()), Effect::Remove(Removal::Range)));
             Write::default()
         }
     });

@@ -15,7 +15,7 @@ mod script;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 pub(super) use self::script::Scripts;
 use super::Traffic;
 use super::grants::{Attempt, Fate, Row, Write};
-use super::journal::{Effect, Emptied, Note, Sender};
+use super::journal::{Again, Contacts, Effect, Emptied, Note, Removal, Sender, Sight};
 use super::log::{Finished, Log};
 use crate::history::{Failure, intern};
 use crate::proxy::Tap;
@@ -57,29 +57,77 @@ struct Intent {
     notes: Vec<Note>,
     /// The keys that it reads. An empty one stands for a whole table.
     reads: Vec<Row>,
-    /// Whether its reply may or may not show them.
-    is_unsure_read: bool,
+    scope: Scope,
     level: Option<ConsistencyLevel>,
     answer: Answer,
     changes_schema: bool,
     truncates: Option<Emptied>,
 }
 
-/// What the body of a successful HTTP or gRPC response says about the request's writes.
+impl Intent {
+    /// Notes that the request may have run at another level, or on one of these tables instead.
+    fn doubt_settings(&mut self, tables: &BTreeSet<String>) {
+        let rows = self.writes.iter().map(|it| &it.row).chain(self.notes.iter().map(|it| &it.0));
+        let others = rows.flatten().flat_map(|row| {
+            let tables = tables.iter().filter(|it| **it != row.table);
+            tables.map(|table| Row::new(table, &row.key))
+        });
+        for row in BTreeSet::from_iter(others) {
+            self.writes.push(Write { effect: Some(Effect::Unknown), ..Write::change(row) });
+        }
+        if let Some(Emptied::Table(name)) = &self.truncates
+            && tables.iter().any(|it| it != name)
+        {
+            self.truncates = Some(Emptied::Unknown);
+        }
+        self.level = None;
+    }
+}
+
+/// How much of its keys the reply to a read shows.
+#[derive(Clone, Copy, Debug, Default)]
+enum Scope {
+    /// An empty reply means that they are absent.
+    #[default]
+    Whole,
+    /// An empty reply says nothing about the rest of them.
+    Part,
+    /// It may or may not show them.
+    Unknown,
+}
+
+impl Scope {
+    fn sight(self, is_found: bool) -> Sight {
+        match self {
+            Self::Unknown => Sight::Unknown,
+            _ if is_found => Sight::Value,
+            Self::Part => Sight::Empty,
+            Self::Whole => Sight::Absent,
+        }
+    }
+}
+
+/// What the body of a successful HTTP or gRPC response says about the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Answer {
     #[default]
     Nothing,
-    /// Whether they were applied.
+    /// Whether its writes were applied.
     Applied,
-    /// The result of each.
+    /// The result of each write.
     Results,
+    /// What the keys that it reads hold, in a gRPC message.
+    Found(grpc::Shape),
+    /// The same over REST.
+    Json,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Outcome {
     /// It succeeded, and any condition held.
     Done,
+    /// It succeeded, and tells whether each of the keys that it reads or deletes had a value.
+    Found(Vec<bool>),
     /// It was answered, but a condition did not hold.
     Unmet,
     /// It was answered, but some of its writes failed.
@@ -87,6 +135,8 @@ enum Outcome {
     Failed(&'static str),
     /// It failed, but may have written first.
     Broken(&'static str),
+    /// It failed, and the node says that it may or may not take effect.
+    Undecided(&'static str),
 }
 
 impl Outcome {
@@ -117,6 +167,7 @@ struct Pending {
     log: Arc<Mutex<Log>>,
     node: NodeId,
     process: Option<u32>,
+    contacts: Option<Contacts>,
     requests: BTreeMap<Id, (Instant, Intent)>,
     /// When the client closed its side.
     closed: Option<Instant>,
@@ -127,9 +178,12 @@ impl Pending {
         if self.requests.len() >= MAX_PENDING || self.requests.contains_key(&id) {
             return Err(Unreadable);
         }
-        let (now, mut log) = (Instant::now(), self.log.lock());
-        intent.writes.iter().for_each(|write| log.grants.announce(write, now));
-        log.schema_changes += u32::from(intent.changes_schema);
+        let now = Instant::now();
+        if intent.changes_schema || intent.writes.iter().any(|it| it.condition.is_some()) {
+            let mut log = self.log.lock();
+            intent.writes.iter().for_each(|write| log.grants.announce(write, now));
+            log.schema_changes += u32::from(intent.changes_schema);
+        }
         self.requests.insert(id, (now, intent));
         Ok(())
     }
@@ -151,40 +205,43 @@ impl Pending {
 
     /// Notes that the client has been turning to the node, from `since` until now.
     fn contact(&self, since: Instant) {
-        if let Some(process) = self.process {
-            self.log.lock().journal.contact(process, self.node, since);
-        }
+        self.contacts.iter().for_each(|it| it.note(since));
     }
 
     /// Does nothing if the request has ended already.
     fn end(&mut self, id: Id, outcome: Outcome) {
         let Some((began, intent)) = self.forget(id) else { return };
-        let Intent { operation, writes, notes, reads, is_unsure_read, level, truncates, .. } =
-            intent;
+        let Intent { operation, writes, mut notes, reads, scope, level, truncates, .. } = intent;
         self.contact(began);
         let (outcome, ended) = match self.closed {
             Some(at) if at.elapsed() > HALF_CLOSED_FOR => (Outcome::NO_REPLY, at),
             _ => (outcome, Instant::now()),
         };
         let (error, fate) = match outcome {
-            Outcome::Done => (None, Some(Fate::Acknowledged)),
+            Outcome::Done | Outcome::Found(_) => (None, Some(Fate::Acknowledged)),
             Outcome::Unmet => (None, None),
             Outcome::Partial => (None, Some(Fate::Open)),
-            Outcome::Broken(error) => (Some(error), Some(Fate::Open)),
+            Outcome::Broken(error) | Outcome::Undecided(error) => (Some(error), Some(Fate::Open)),
             Outcome::Failed(error) => {
                 let is_open = outcome == Outcome::NO_REPLY
                     || ["timeout", "failed", "owners_changed", "storage"].contains(&error);
                 (Some(error), Some(if is_open { Fate::Open } else { Fate::Failed }))
             }
         };
+        let found = if let Outcome::Found(found) = &outcome { &found[..] } else { &[] };
+        for (at, (_, effect)) in notes.iter_mut().enumerate() {
+            if let (Effect::Remove(it @ Removal::IfFound), Some(found)) =
+                (&mut *effect, found.get(at))
+            {
+                *it = if *found { Removal::Written } else { Removal::Missed };
+            } else if matches!(outcome, Outcome::Broken(_)) {
+                // Its client knows how it ended, so an equal request is a new one.
+                effect.limit_again(Again::Nothing);
+            }
+        }
         let (node, mut log) = (self.node, self.log.lock());
         log.push(Finished { operation, node, began, ended, error });
-        let sender = Sender {
-            process: self.process,
-            level,
-            write_id: None,
-            has_closed: self.closed.is_some(),
-        };
+        let sender = Sender { process: self.process, level, write_id: None, closed: self.closed };
         let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed), sender };
         if let Some(emptied) = truncates {
             log.journal.truncated(emptied, attempt);
@@ -195,7 +252,9 @@ impl Pending {
             for mut write in writes {
                 let attempt = write.attempt(attempt);
                 write.take_notes().for_each(|note| log.journal.record(note, attempt));
-                if write.condition.is_some() && matches!(outcome, Outcome::Broken(_)) {
+                if write.condition.is_some()
+                    && matches!(outcome, Outcome::Broken(_) | Outcome::Undecided(_))
+                {
                     log.journal.record((write.row.clone(), Effect::Decide), attempt);
                 }
                 log.grants.record(write, attempt);
@@ -203,7 +262,9 @@ impl Pending {
             notes.into_iter().for_each(|note| log.journal.record(note, noted));
         }
         if error.is_none() {
-            reads.into_iter().for_each(|row| log.journal.read(row, !is_unsure_read, attempt));
+            for (at, row) in reads.into_iter().enumerate() {
+                log.journal.read(row, scope.sight(found.get(at) != Some(&false)), attempt);
+            }
         }
     }
 
@@ -220,6 +281,10 @@ impl Pending {
 trait Decoder: Send {
     fn sent(&mut self, bytes: &[u8], pending: &mut Pending) -> Result<(), Unreadable>;
     fn received(&mut self, bytes: &[u8], pending: &mut Pending) -> Result<(), Unreadable>;
+    /// No further reply will come.
+    fn ended(&mut self, _pending: &mut Pending) -> Result<(), Unreadable> {
+        Ok(())
+    }
 }
 
 enum Stage {
@@ -250,8 +315,9 @@ impl Reader {
             Traffic::Resp => Stage::Decoding(Box::new(resp::Connection::default())),
             _ => Stage::Undecided { sent: Vec::new(), received: Vec::new() },
         };
-        let pending = Pending { log, node, process, requests: BTreeMap::new(), closed: None };
-        pending.contact(Instant::now());
+        let contacts = process.and_then(|it| log.lock().journal.connect(it, node));
+        let requests = BTreeMap::new();
+        let pending = Pending { log, node, process, contacts, requests, closed: None };
         Self { stage, pending, opened: Instant::now() }
     }
 
@@ -282,10 +348,17 @@ impl Reader {
 
     fn pass(&mut self, bytes: &[u8], is_sent: bool) {
         if self.decode(bytes, is_sent).is_err() {
-            self.stage = Stage::GivenUp;
-            self.pending.forget_all();
-            self.pending.log.lock().unreadable += 1;
+            self.give_up();
         }
+    }
+
+    fn give_up(&mut self) {
+        self.stage = Stage::GivenUp;
+        let since = self.pending.requests.values().map(|(began, _)| *began).min();
+        self.pending.forget_all();
+        let mut log = self.pending.log.lock();
+        log.unreadable += 1;
+        log.journal.lose_sight(since.unwrap_or_else(Instant::now));
     }
 }
 
@@ -301,6 +374,11 @@ impl Tap for Reader {
     fn received(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             self.pending.contact(Instant::now());
+            if let Stage::Decoding(decoder) = &mut self.stage
+                && decoder.ended(&mut self.pending).is_err()
+            {
+                self.give_up();
+            }
             self.pending.ids(..).into_iter().for_each(|id| self.pending.end(id, Outcome::NO_REPLY));
         }
         self.pass(bytes, false);
@@ -317,5 +395,8 @@ impl Tap for Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.received(&[]);
+        if matches!(self.stage, Stage::GivenUp) {
+            self.pending.log.lock().journal.regain_sight();
+        }
     }
 }

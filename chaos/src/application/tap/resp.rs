@@ -7,16 +7,25 @@ use meridian_types::ConsistencyLevel;
 
 use super::resp_frame::{Frame, Parser, number};
 use super::resp_notes::{self, REFUSABLE};
-use super::script::Scripts;
-use super::{Decoder, Intent, Outcome, Pending, Unreadable, name};
+use super::{Decoder, Intent, Outcome, Pending, Scope, Unreadable, name};
 use crate::application::grants::{Row, State, Ttl, Write};
-use crate::application::journal::{Effect, Emptied, Note};
+use crate::application::journal::{Again, Effect, Emptied, Note, Removal};
 
 /// The most watched keys, and the most writes of a transaction, that are followed.
 const MAX_KEYS: usize = 1_024;
 
 /// The most reads of one watched key that are compared.
 const MAX_READS: usize = 64;
+
+/// The most tables that the unanswered commands of a connection may have gone to.
+const MAX_TABLES: usize = 16;
+
+/// Commands whose reply is empty only if the key or field that they name is absent.
+const WHOLE_READS: &str = "GET MGET GETEX EXISTS TYPE TTL PTTL MERIDIAN.GET HGET HMGET HGETALL \
+    HEXISTS ZSCORE SISMEMBER";
+
+/// Commands that assign a string, and that [`Connection::set`] decodes.
+const SETS: &str = "SET MERIDIAN.SET SETNX";
 
 /// Commands that read fields of a hash in a way that is not compared.
 const OTHER_FIELD_READS: &str = "HMGET HGETALL HEXISTS HKEYS HVALS HLEN HSTRLEN HSCAN HRANDFIELD";
@@ -51,6 +60,14 @@ enum Reply {
     Value(Row, Option<Vec<u8>>),
     /// Whether a watched key exists.
     Exists(Row),
+    /// What a read found in its key.
+    Contents,
+    /// What a read found in each of its keys or fields.
+    EachValue,
+    /// A key's values, followed by their context.
+    Siblings,
+    /// How many of so many keys a delete found.
+    Deleted(usize),
     /// The write applied unless the reply is null or 0.
     Applied,
     /// The write applied if the reply, which is the old value, is null.
@@ -103,13 +120,13 @@ impl Connection {
         Row::new(&self.table, key)
     }
 
-    /// The notes of a command when it runs. Call this before [`Self::read`].
-    fn notes(&mut self, command: &str, frame: &Frame, scripts: &mut Scripts) -> Vec<Note> {
+    /// The notes of a command when it runs.
+    fn notes(&mut self, command: &str, frame: &Frame, pending: &Pending) -> Vec<Note> {
         let (table, arguments) = (&self.table, frame.parts.get(1..).unwrap_or_default());
         let has = |option: &str| {
             arguments.iter().skip(2).any(|it| it.eq_ignore_ascii_case(option.as_bytes()))
         };
-        let is_set = is_one_of("SET MERIDIAN.SET SETNX", command);
+        let is_set = is_one_of(SETS, command);
         let is_conditional = command.ends_with("NX") || is_set && (has("NX") || has("XX"));
         let is_unknown = match frame.is_cut {
             true => {
@@ -120,19 +137,27 @@ impl Connection {
             // The reply to `EXEC` is not searched for the result of each command.
             false => is_conditional && self.queued.is_some(),
         };
-        let notes = match (command, arguments) {
+        let mut notes = match (command, arguments) {
             ("EXEC", _) => return self.transaction_notes(),
             ("SCRIPT", [verb, source]) if verb.eq_ignore_ascii_case(b"LOAD") => {
-                scripts.load(source);
+                pending.log.lock().scripts.load(source);
                 Vec::new()
             }
-            ("EVAL" | "EVALSHA", _) => resp_notes::script(table, command, arguments, scripts),
+            ("EVAL" | "EVALSHA", _) => {
+                resp_notes::script(table, command, arguments, &mut pending.log.lock().scripts)
+            }
             _ if is_unknown => resp_notes::unknown(table, command, arguments, frame.is_cut),
             (_, [key, ..]) if is_set && has("GET") && !has("NX") => {
                 vec![(Some(self.row(key)), Effect::Decide)]
             }
             _ => resp_notes::notes(table, command, arguments),
         };
+        notes.extend(resp_notes::updates(table, command, arguments));
+        notes
+    }
+
+    /// Keeps the notes of a command in a transaction for its `EXEC`, and returns any others.
+    fn unless_queued(&mut self, notes: Vec<Note>) -> Vec<Note> {
         match self.queued {
             None => return notes,
             Some(_) if self.queued_notes.len() < MAX_KEYS => self.queued_notes.extend(notes),
@@ -141,9 +166,28 @@ impl Connection {
         Vec::new()
     }
 
+    /// The keys and fields that a command may return.
+    fn reads(&self, command: &str, arguments: &[Vec<u8>]) -> Vec<Row> {
+        match (command, arguments) {
+            _ if is_one_of(KEYLESS, command) => Vec::new(),
+            ("HGET" | "HMGET" | "HEXISTS" | "ZSCORE" | "SISMEMBER", [key, fields @ ..]) => {
+                fields.iter().map(|field| self.row(key).item(field)).collect()
+            }
+            _ => {
+                let keys =
+                    if command == "MGET" || command.starts_with("EVAL") { MAX_KEYS } else { 1 };
+                arguments.iter().take(keys).map(|key| self.row(key)).collect()
+            }
+        }
+    }
+
     /// A watched key is a condition, even if the search for double grants cannot compare it.
     fn transaction_notes(&mut self) -> Vec<Note> {
         let (mut notes, writes) = (take(&mut self.queued_notes), self.queued.iter().flatten());
+        if !self.watched.is_empty() {
+            // What it watches may stop a second run.
+            notes.iter_mut().for_each(|(_, effect)| effect.limit_again(Again::Unknown));
+        }
         if writes.clone().next().is_some() {
             let compared = writes.filter_map(|it| Some((it.row.as_ref()?, Some(it.expects()?))));
             let compared = BTreeSet::from_iter(compared);
@@ -156,7 +200,7 @@ impl Connection {
     }
 
     /// Follows the state of the connection, and returns what the command writes when it runs.
-    fn read(&mut self, command: &str, frame: &Frame) -> (Vec<Write>, Reply) {
+    fn read(&mut self, command: &str, frame: &Frame, notes: &[Note]) -> (Vec<Write>, Reply) {
         let arguments = frame.parts.get(1..).unwrap_or_default();
         if let [key, ..] = arguments
             && self.queued.is_none()
@@ -201,9 +245,11 @@ impl Connection {
             ("EXISTS", [key]) if self.queued.is_none() => {
                 return (Vec::new(), Reply::Exists(self.row(key)));
             }
-            _ if is_one_of(READS, command) => {}
+            ("MGET" | "HMGET", _) => return (Vec::new(), Reply::EachValue),
+            ("MERIDIAN.GET", _) => return (Vec::new(), Reply::Siblings),
+            _ if is_one_of(READS, command) => return (Vec::new(), Reply::Contents),
             _ => {
-                let (writes, reply) = self.writes(command, arguments, frame.is_cut);
+                let (writes, reply) = self.writes(command, frame, notes);
                 match &mut self.queued {
                     None => return (writes, reply),
                     Some(queued) if queued.len() < MAX_KEYS => queued.extend(writes),
@@ -222,10 +268,10 @@ impl Connection {
         Reply::Setting(replace(&mut self.table, table), replace(&mut self.level, level))
     }
 
-    fn writes(&self, command: &str, arguments: &[Vec<u8>], is_cut: bool) -> (Vec<Write>, Reply) {
+    fn writes(&self, command: &str, frame: &Frame, notes: &[Note]) -> (Vec<Write>, Reply) {
+        let (arguments, is_cut) = (frame.parts.get(1..).unwrap_or_default(), frame.is_cut);
         let change = |key: &Vec<u8>| Write::change(self.row(key));
-        let notes =
-            if is_cut { Vec::new() } else { resp_notes::notes(&self.table, command, arguments) };
+        let notes = if is_cut { &[] } else { notes };
         let mut noted = Vec::from_iter(notes.iter().filter_map(Write::noted));
         let writes = match (command, arguments) {
             ("SET" | "MERIDIAN.SET" | "SETNX", [key, value, options @ ..]) if !is_cut => {
@@ -278,6 +324,10 @@ impl Connection {
         };
         let reply = match command {
             "EVAL" | "EVALSHA" => Reply::Script,
+            "GETEX" => Reply::Contents,
+            _ if matches!(notes, [(_, Effect::Remove(Removal::IfFound)), ..]) => {
+                Reply::Deleted(notes.len())
+            }
             _ if is_one_of(REFUSABLE, command) => Reply::Applied,
             _ => Reply::Success,
         };
@@ -318,6 +368,8 @@ impl Connection {
         let mut write = Write::put(row, Some(value), ttl);
         if self.queued.is_some() && (if_absent || find("XX").is_some()) {
             write.effect = None;
+        } else if find("XX").is_some() {
+            write.require_value();
         }
         let reply = match (if_absent, find("GET")) {
             (false, _) if find("XX").is_some() => Reply::Applied,
@@ -335,11 +387,11 @@ impl Connection {
             let says = |part: &str| text.windows(part.len()).any(|it| it == part.as_bytes());
             // The reply to `EXEC` has an error for each command that failed.
             let may_have_written = frame.kind == b'*'
-                || says(" unknown: ")
                 || matches!(expected, Reply::Script)
                     && word != b"NOSCRIPT"
                     && !says(" not_applied: ");
             return match Outcome::error(text, &String::from_utf8_lossy(word)) {
+                Outcome::Failed(error) if says(" unknown: ") => Outcome::Undecided(error),
                 Outcome::Failed(error) if may_have_written => Outcome::Broken(error),
                 outcome => outcome,
             };
@@ -353,14 +405,28 @@ impl Connection {
                         field.as_ref().map_or(State::of(value), |it| State::of_field(it, value));
                     self.note_read(row, (!frame.is_cut).then_some(read));
                 }
-                Outcome::Done
+                Outcome::Found(vec![!is_null])
             }
             Reply::Exists(row) => {
                 if first == Some(b"0") {
                     self.note_read(row, Some(State::Absent));
                 }
-                Outcome::Done
+                Outcome::Found(vec![first != Some(b"0")])
             }
+            Reply::Contents => {
+                let says_none = matches!(
+                    (frame.kind, first),
+                    (b':', Some(b"0" | b"-2")) | (b'+', Some(b"none"))
+                );
+                Outcome::Found(vec![frame.present.contains(&true) && !says_none])
+            }
+            Reply::EachValue => Outcome::Found(frame.present.clone()),
+            Reply::Siblings => Outcome::Found(vec![frame.present.len() > 1]),
+            Reply::Deleted(keys) => match first.and_then(number) {
+                Some(0) => Outcome::Found(vec![false; *keys]),
+                Some(count) if count == *keys as u64 => Outcome::Found(vec![true; *keys]),
+                _ => Outcome::Done,
+            },
             Reply::Applied => {
                 Outcome::applied(!is_null && (frame.kind, first) != (b':', Some(b"0")))
             }
@@ -381,21 +447,23 @@ impl Decoder for Connection {
                 continue;
             }
             self.is_streaming = is_one_of(STREAMING, &command);
-            let notes = self.notes(&command, &frame, &mut pending.log.lock().scripts);
-            let (writes, reply) = self.read(&command, &frame);
+            let notes = self.notes(&command, &frame, pending);
+            let (writes, reply) = self.read(&command, &frame, &notes);
             // Any command that neither assigns nor removes may return what its key holds.
-            let is_read = notes.is_empty() && writes.iter().all(|it| it.effect.is_none());
-            let keys = match &*command {
-                "GETEX" => 1,
-                _ if !is_read || is_one_of(KEYLESS, &command) => 0,
-                _ if command == "MGET" || command.starts_with("EVAL") => MAX_KEYS,
-                _ => 1,
+            let is_read = !is_one_of(SETS, &command)
+                && notes.iter().all(|(_, effect)| effect.is_update())
+                && writes.iter().all(|it| it.effect.is_none());
+            let reads = match is_read || command == "GETEX" {
+                true => self.reads(&command, &frame.parts[1..]),
+                false => Vec::new(),
             };
-            let reads = frame.parts.iter().skip(1).take(keys).map(|it| self.row(it));
-            let (reads, level) = (reads.collect(), self.level);
-            let is_unsure_read = self.queued.is_some()
-                || command.starts_with("EVAL")
-                || command != "GETEX" && !is_one_of(READS, &command);
+            let scope = match &*command {
+                _ if self.queued.is_some() || command.starts_with("EVAL") => Scope::Unknown,
+                _ if is_one_of(WHOLE_READS, &command) => Scope::Whole,
+                _ if is_one_of(READS, &command) => Scope::Part,
+                _ => Scope::Unknown,
+            };
+            let (notes, level) = (self.unless_queued(notes), self.level);
             let operation = name(&format!("RESP {command}"));
             let id = (0, self.answered + self.expected.len() as u64);
             let subcommand = frame.parts.get(1).filter(|_| command == "CLIENT");
@@ -411,7 +479,7 @@ impl Decoder for Connection {
                     writes,
                     notes,
                     reads,
-                    is_unsure_read,
+                    scope,
                     level,
                     truncates,
                     ..Intent::default()
@@ -431,14 +499,31 @@ impl Decoder for Connection {
             }
             let Some(expected) = self.expected.pop_front() else { continue };
             let outcome = self.outcome(&expected, &frame);
+            let is_refused = outcome != Outcome::Done;
             pending.end((0, self.answered), outcome);
             self.answered += 1;
             if let Reply::Setting(table, level) = expected
-                && outcome != Outcome::Done
+                && is_refused
             {
                 // The commands behind it were decoded with a setting that they did not get.
                 self.expected.is_empty().then_some(()).ok_or(Unreadable)?;
                 (self.table, self.level) = (table, level);
+            }
+        }
+        Ok(())
+    }
+
+    /// The commands behind an unanswered setting may have run without it.
+    fn ended(&mut self, pending: &mut Pending) -> Result<(), Unreadable> {
+        let mut tables = BTreeSet::new();
+        for (position, expected) in (self.answered..).zip(take(&mut self.expected)) {
+            if let Reply::Setting(table, _) = expected {
+                tables.insert(table);
+                (tables.len() <= MAX_TABLES).then_some(()).ok_or(Unreadable)?;
+            } else if let Some((_, intent)) = pending.requests.get_mut(&(0, position))
+                && !tables.is_empty()
+            {
+                intent.doubt_settings(&tables);
             }
         }
         Ok(())

@@ -15,6 +15,8 @@ pub(super) struct Frame {
     pub(super) kind: u8,
     /// Its strings and numbers, without their nesting.
     pub(super) parts: Vec<Vec<u8>>,
+    /// For each of its first values, whether that is not null.
+    pub(super) present: Vec<bool>,
     /// Its first error, which in the reply to `EXEC` is that of a queued command.
     pub(super) error: Option<Vec<u8>>,
     /// Whether it has more than `parts`.
@@ -61,16 +63,20 @@ impl Parser {
     fn read_line(&mut self, line: &[u8]) -> Result<(), Unreadable> {
         let Some((&kind, rest)) = line.split_first() else { return Ok(()) };
         let is_first = self.missing == 0;
+        let is_null = kind == b'_' || rest == b"-1" && b"$*".contains(&kind);
         if is_first {
-            self.frame.kind = if rest == b"-1" && b"$*".contains(&kind) { b'_' } else { kind };
+            self.frame.kind = if is_null { b'_' } else { kind };
         }
         self.missing = self.missing.saturating_sub(1);
         if kind == b'-' {
             self.frame.error.get_or_insert_with(|| rest.to_vec());
         }
+        if (is_null || !b"*~>%|".contains(&kind)) && self.frame.present.len() < MAX_PARTS {
+            self.frame.present.push(!is_null);
+        }
         let length = || number(rest).ok_or(Unreadable);
         match kind {
-            b'$' | b'*' if rest == b"-1" => {}
+            b'$' | b'*' if is_null => {}
             b'$' | b'!' | b'=' => {
                 let length = usize::try_from(length()?).or(Err(Unreadable))?;
                 self.bulk = Some((length, self.keep(Vec::new(), length)));

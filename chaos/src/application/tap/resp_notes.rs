@@ -1,4 +1,4 @@
-//! What Redis commands assign, remove and decide, for the journal.
+//! What Redis commands assign, remove, update and decide, for the journal.
 
 use std::time::Duration;
 
@@ -6,16 +6,19 @@ use super::resp::is_one_of;
 use super::resp_frame::number;
 use super::script::{Reach, Scripts};
 use crate::application::grants::{Row, until};
-use crate::application::journal::{Effect, Note};
+use crate::application::journal::{Again, Effect, Note, Removal};
 
 /// Commands that change nothing if they reply with null or 0.
 pub(super) const REFUSABLE: &str = "LPOP RPOP SPOP LMOVE RPOPLPUSH SMOVE BLPOP BRPOP BLMOVE \
     BRPOPLPUSH BZPOPMIN BZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP XREADGROUP GETDEL RENAMENX COPY \
-    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST";
+    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST LPUSHX RPUSHX PFADD";
 
 /// Commands that hand a part of their first key to one client only.
 const TAKING: &str = "LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH SMOVE BLMOVE BRPOPLPUSH \
     XCLAIM XAUTOCLAIM";
+
+/// Commands that set a deadline, and delete their key if it has passed.
+const EXPIRING: &str = "EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
 
 /// Commands that change a part of a string by writing all of it.
 const REWRITING: &str = "APPEND SETRANGE SETBIT BITFIELD";
@@ -23,7 +26,89 @@ const REWRITING: &str = "APPEND SETRANGE SETBIT BITFIELD";
 /// Commands whose keys may lie beyond the kept part of a long frame.
 const LISTING_KEYS: &str = "MSET MSETNX";
 
-/// The notes of a command other than `SET` with all of its arguments.
+/// Commands that add to their key each time that they run.
+const ADDING: &str = "INCR DECR INCRBY DECRBY INCRBYFLOAT LPUSH RPUSH LPUSHX RPUSHX";
+
+/// Other commands that change their first key each time.
+const STEPPING: &str = "APPEND LINSERT LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH \
+    MERIDIAN.BINCRBY MERIDIAN.BDECRBY";
+
+/// Pops that have most often done nothing when their connection breaks.
+const BLOCKING: &str = "BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX";
+
+/// Commands that [`updates`] judges by their arguments.
+const DEPENDING: &str = "HINCRBY HINCRBYFLOAT ZINCRBY XADD BITFIELD LREM LTRIM ZREMRANGEBYRANK \
+    LMPOP ZMPOP";
+
+/// Whether a second run of a command may change its key again.
+pub(super) fn may_apply_again(command: &str) -> bool {
+    [ADDING, STEPPING, BLOCKING, DEPENDING].iter().any(|list| is_one_of(list, command))
+}
+
+/// The increments, new elements and pops of a command.
+pub(super) fn updates(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
+    use Again::{Applies, Nothing, Unknown};
+    let Some((key, rest)) = arguments.split_first() else { return Vec::new() };
+    let text = |words: &[Vec<u8>]| described(command, words);
+    let has = |word: &str| rest.iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
+    let add = |row, again| vec![(Some(row), Effect::addition(&text(rest), again))];
+    let step =
+        |key: &[u8], again| vec![(Some(Row::new(table, key)), Effect::step(&text(rest), again))];
+    let row = || Row::new(table, key);
+    match (command, rest) {
+        _ if is_one_of(ADDING, command) => add(row(), Applies),
+        _ if is_one_of(STEPPING, command) => step(key, Applies),
+        _ if is_one_of(BLOCKING, command) => step(key, Unknown),
+        ("HINCRBY" | "HINCRBYFLOAT", [name, _]) | ("ZINCRBY", [_, name]) => {
+            add(row().item(name), Applies)
+        }
+        ("SADD", members) => {
+            let note = |it| Effect::addition(&text(std::slice::from_ref(it)), Nothing);
+            members.iter().map(|it| (Some(row().item(it)), note(it))).collect()
+        }
+        ("PFADD", _) => add(row(), Nothing),
+        // An entry with an explicit ID is refused the second time.
+        ("XADD", _) if rest.iter().any(|it| it.ends_with(b"*")) => add(row(), Applies),
+        ("XADD", _) => add(row(), Nothing),
+        ("ZADD", _) if rest.first().is_some_and(|it| !is_score(it)) && has("INCR") => {
+            step(key, Applies)
+        }
+        ("BITFIELD", _) if has("INCRBY") => step(key, Applies),
+        ("LREM", [count, _]) if count != b"0" => step(key, Unknown),
+        ("LTRIM", [start, stop]) if !keeps_an_end(start, stop) => step(key, Applies),
+        ("ZREMRANGEBYRANK", [start, stop]) if !spares_an_end(start, stop) => step(key, Applies),
+        ("LMPOP" | "ZMPOP", [first, ..]) => step(first, Applies),
+        ("BLMPOP" | "BZMPOP", [_, first, ..]) => step(first, Unknown),
+        ("MERIDIAN.FIELD", [verb, hash, ..]) => {
+            let verb = String::from_utf8_lossy(verb).to_ascii_uppercase();
+            let field = Row::new(table, hash).item(key);
+            match &*verb {
+                "SADD" => add(field, Nothing),
+                _ if may_apply_again(&verb) => add(field, Applies),
+                _ => Vec::new(),
+            }
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Whether a range of indexes is the first or the last so many elements.
+fn keeps_an_end(start: &[u8], stop: &[u8]) -> bool {
+    start == b"0" && (stop == b"-1" || !stop.starts_with(b"-"))
+        || start.starts_with(b"-") && stop == b"-1"
+}
+
+/// Whether a range of indexes is all but the first or the last so many elements.
+fn spares_an_end(start: &[u8], stop: &[u8]) -> bool {
+    start == b"0" && stop.starts_with(b"-") || !start.starts_with(b"-") && stop == b"-1"
+}
+
+fn described(command: &str, arguments: &[Vec<u8>]) -> Vec<u8> {
+    let words = std::iter::once(command.as_bytes()).chain(arguments.iter().map(Vec::as_slice));
+    Vec::from_iter(words).join(&b' ')
+}
+
+/// The other notes of a command other than `SET` with all of its arguments.
 pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
     let on = |key: &[u8], effect| (Some(Row::new(table, key)), effect);
     let each = |keys: &[Vec<u8>], effect: Effect| -> Vec<Note> {
@@ -40,9 +125,14 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
         ("GETSET", [key, value]) => {
             vec![on(key, Effect::put(Some(value), None)), on(key, Effect::Decide)]
         }
-        ("GETDEL", [key]) => vec![on(key, Effect::Remove), on(key, Effect::Decide)],
-        ("DEL" | "UNLINK", keys) => each(keys, Effect::Remove),
-        ("MERIDIAN.DEL", [key, ..]) => vec![on(key, Effect::Remove)],
+        ("GETDEL", [key]) => {
+            vec![on(key, Effect::Remove(Removal::Written)), on(key, Effect::Decide)]
+        }
+        ("DEL" | "UNLINK", keys) => each(keys, Effect::Remove(Removal::IfFound)),
+        ("MERIDIAN.DEL", [key, ..]) => vec![on(key, Effect::Remove(Removal::IfFound))],
+        (_, [key, time]) if is_one_of(EXPIRING, command) && !is_in_future(command, time) => {
+            vec![on(key, Effect::Remove(Removal::IfFound))]
+        }
         ("MSET", pairs) => {
             let pairs = pairs.as_chunks().0.iter();
             pairs.map(|[key, value]| on(key, Effect::put(Some(value), None))).collect()
@@ -54,11 +144,11 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
             let (row, pairs) = (Row::new(table, key), pairs.as_chunks().0.iter());
             pairs.map(|[score, name]| (Some(row.item(name)), Effect::score(score))).collect()
         }
-        ("HDEL" | "ZREM", [key, names @ ..]) => {
+        ("HDEL" | "ZREM" | "SREM", [key, names @ ..]) => {
             names.iter().map(|name| field(key, name, None)).collect()
         }
         ("PERSIST", [key]) => vec![on(key, Effect::Expire(None))],
-        ("EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT", [key, time, ..]) => {
+        (_, [key, time, ..]) if is_one_of(EXPIRING, command) => {
             vec![on(key, Effect::Expire(ttl(command, time).or(Some(Duration::ZERO))))]
         }
         ("GETEX", [key, unit, time @ ..]) => {
@@ -66,10 +156,7 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
             vec![on(key, Effect::Expire(time.first().and_then(|time| ttl(&unit, time))))]
         }
         (_, [key, rest @ ..]) if is_one_of(REWRITING, command) => {
-            vec![on(
-                key,
-                Effect::rewrite(&[command.as_bytes(), &rest.join(&b' ')].join(&b' '), None),
-            )]
+            vec![on(key, Effect::rewrite(&described(command, rest), None))]
         }
         ("ZADD" | "LSET", [key, ..]) | ("BITOP" | "COPY", [_, key, ..]) => {
             vec![on(key, Effect::Unknown)]
@@ -121,13 +208,19 @@ pub(super) fn script(
     let Some((script, rest)) = arguments.split_first() else {
         return vec![(None, Effect::Unknown)];
     };
-    let reach = if command == "EVAL" { scripts.load(script) } else { scripts.named(script) };
+    let script = if command == "EVAL" { scripts.load(script) } else { scripts.named(script) };
     let keys = counted(rest);
     let lacks_keys = rest.first().and_then(|count| number(count)) != Some(keys.len() as u64);
-    let reach = if lacks_keys { Reach::AnyKey } else { reach };
+    let reach = if lacks_keys { Reach::AnyKey } else { script.reach };
     let rows = keys.iter().map(|key| Some(Row::new(table, key)));
     let rows = rows.chain((reach == Reach::AnyKey).then_some(None));
-    rows.filter(|_| reach != Reach::Nothing).map(|row| (row, Effect::Unknown)).collect()
+    // The script may protect itself against a second run. A retry may send its source or its hash.
+    let update = script.may_apply_again.then(|| {
+        let row = Row::new(table, keys.first().map_or(b"(a script)", |key| &key[..]));
+        (Some(row), Effect::step(&described("EVAL", rest), Again::Unknown))
+    });
+    let notes = rows.map(|row| (row, Effect::Unknown)).chain(update);
+    notes.filter(|_| reach != Reach::Nothing).collect()
 }
 
 /// The keys that follow their number.
@@ -135,6 +228,10 @@ fn counted(arguments: &[Vec<u8>]) -> &[Vec<u8>] {
     let Some((count, rest)) = arguments.split_first() else { return &[] };
     let count = number(count).and_then(|it| usize::try_from(it).ok());
     &rest[..count.unwrap_or(0).min(rest.len())]
+}
+
+fn is_in_future(command: &str, time: &[u8]) -> bool {
+    ttl(command, time).is_some_and(|it| !it.is_zero())
 }
 
 fn is_score(text: &[u8]) -> bool {

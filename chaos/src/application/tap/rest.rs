@@ -8,9 +8,9 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::message::Message;
-use super::{Answer, Intent, Outcome, name};
+use super::{Answer, Intent, Outcome, Scope, name};
 use crate::application::grants::{Row, State, Ttl, Write, until};
-use crate::application::journal::{Effect, Emptied, Note};
+use crate::application::journal::{Again, Effect, Emptied, Note, Removal};
 
 /// The errors that only say that a key has no value, or that a condition did not hold.
 const ANSWERS: [&str; 2] = ["MER-0006", "MER-0007"];
@@ -27,13 +27,15 @@ pub(super) fn intent(request: &Message) -> Option<Intent> {
     let is_read = ["GET", "HEAD"].contains(&method) || path.ends_with(":mget");
     let (mut intent, level) = (Intent::default(), parameter(query, "consistency"));
     if is_read {
-        intent.reads.extend(read(&segments));
+        intent.reads = reads(request, &segments).unwrap_or_default();
+        intent.scope = if route == "kv" { Scope::Whole } else { Scope::Part };
     } else {
         let writes = writes(request, &segments, query, &mut intent.notes);
         intent.writes = writes.unwrap_or_else(|| vec![Write::unread()]);
     }
     intent.answer = match route {
-        "items" | "batches" if !is_read => Answer::Applied,
+        _ if is_read => Answer::Json,
+        "items" | "batches" => Answer::Applied,
         _ if path.ends_with(":batch") => Answer::Results,
         _ => Answer::Nothing,
     };
@@ -60,7 +62,9 @@ fn emptied(method: &str, segments: &[&str]) -> Option<Emptied> {
 pub(super) fn outcome(response: &Message, answer: Answer) -> Outcome {
     let (status, code) = (response.header(":status"), response.header("meridian-error"));
     let has_error = |body: &[u8]| body.windows(4).any(|it| it == b"MER-");
-    if ANSWERS.contains(&code) || status == "412" {
+    if answer == Answer::Json && code == ANSWERS[0] {
+        return Outcome::Found(vec![false]);
+    } else if ANSWERS.contains(&code) || status == "412" {
         return Outcome::Unmet;
     } else if !status.starts_with(['2', '3']) {
         return Outcome::error(code.as_bytes(), &format!("HTTP {status}"));
@@ -69,8 +73,23 @@ pub(super) fn outcome(response: &Message, answer: Answer) -> Outcome {
         // Items and batches report a condition that did not hold with the status 200.
         Answer::Applied => Outcome::applied(json(response).is_none_or(|it| it["applied"] != false)),
         Answer::Results if response.body().is_none_or(has_error) => Outcome::Partial,
+        Answer::Json => found(response).map_or(Outcome::Done, Outcome::Found),
         _ => Outcome::Done,
     }
+}
+
+/// Whether each key of a read had a value. `None` for a body that is the value itself.
+fn found(response: &Message) -> Option<Vec<bool>> {
+    let is_json = response.header("content-type").starts_with("application/json");
+    let body = is_json.then(|| json(response))??;
+    let has_value = |it: &Value| {
+        let lists = ["values", "items", "members", "fields", "scores", "versions"];
+        !lists.iter().any(|name| it[name].as_array().is_some_and(Vec::is_empty))
+    };
+    Some(match body["results"].as_array() {
+        Some(results) => results.iter().map(|it| has_value(&it["ok"])).collect(),
+        None => vec![has_value(&body)],
+    })
 }
 
 fn json(message: &Message) -> Option<Value> {
@@ -81,11 +100,17 @@ fn row(keyspace: &str, table: &str, key: &str) -> Row {
     Row::new(&format!("{keyspace}.{table}"), &Vec::from_iter(percent_decode_str(key)))
 }
 
-fn read(segments: &[&str]) -> Option<Row> {
+fn reads(request: &Message, segments: &[&str]) -> Option<Vec<Row>> {
     match *segments {
-        ["indexes", keyspace, table, _] => Some(row(keyspace, table, "")),
-        [_, keyspace, table, key] => Some(row(keyspace, table, key)),
-        [_, keyspace, action] => Some(row(keyspace, action.split(':').next()?, "")),
+        ["indexes", keyspace, table, _] => Some(vec![row(keyspace, table, "")]),
+        [_, keyspace, table, key] => Some(vec![row(keyspace, table, key)]),
+        [_, keyspace, action] => {
+            let table = row(keyspace, action.split(':').next()?, "");
+            let key = |it: &Value| Some(Row::new(&table.table, &bytes(it)?));
+            let keys =
+                json(request).and_then(|it| it["keys"].as_array()?.iter().map(key).collect());
+            Some(keys.unwrap_or_else(|| vec![table]))
+        }
         _ => None,
     }
 }
@@ -128,7 +153,9 @@ fn writes(
             for step in json(request)?["steps"].as_array()? {
                 let row = Row::new(step["table"].as_str()?, &bytes(&step["key"])?);
                 writes.extend(match &step["item"] {
-                    Value::Null if !step["add"].is_null() => Some(Write::change(row)),
+                    Value::Null if !step["add"].is_null() => {
+                        Some(Write::bounded(row, &step["add"], id))
+                    }
                     Value::Null => {
                         let put = Write::put(row, bytes(&step["put"]).as_deref(), body_ttl(step));
                         Some(put.only_if(None, None, id))
@@ -140,12 +167,17 @@ fn writes(
         }
         [kind, keyspace, table, key] => {
             let row = row(keyspace, table, key);
-            match json(request).filter(|_| parameter(query, "field").is_none()) {
-                Some(body) => notes.extend(collection(kind, &row, &body)),
-                None if ["maps", "sorted-sets", "lists"].contains(&kind) => {
+            match (json(request), parameter(query, "field")) {
+                (Some(body), None) => notes.extend(collection(kind, &row, &body)),
+                _ if ["maps", "sorted-sets", "lists"].contains(&kind) => {
                     notes.push((Some(row.clone()), Effect::Unknown));
                 }
-                None => {}
+                (Some(body), Some(field)) => {
+                    let field = row.item(&Vec::from_iter(percent_decode_str(field)));
+                    let updates = updates(kind, &row, &body).into_iter();
+                    notes.extend(updates.map(|(_, effect)| (Some(field.clone()), effect)));
+                }
+                (None, _) => {}
             }
             let touch = query_ttl(query).given().map(|it| Write::touch(row.clone(), Some(it)));
             Some([Write::change(row).only_if(None, None, id)].into_iter().chain(touch).collect())
@@ -171,6 +203,9 @@ fn put(
     }
     let (expects, [matches, differs]) =
         (precondition(request), ["if-match", "if-none-match"].map(|it| request.header(it)));
+    if !matches.is_empty() {
+        put.require_value();
+    }
     if expects.is_none() && (!differs.is_empty() || !is_put && !matches.is_empty()) {
         notes.push((put.row.clone(), Effect::Decide));
     }
@@ -179,28 +214,68 @@ fn put(
     put
 }
 
-/// What an update of a typed key assigns, removes and decides.
+/// What an update of a typed key does.
 fn collection(kind: &str, row: &Row, body: &Value) -> Vec<Note> {
+    let mut notes = Vec::new();
+    if !body["pop"].is_null() || !body["move"].is_null() {
+        notes.push((Some(row.clone()), Effect::Decide));
+    } else if kind == "lists" && !body["set"].is_null() {
+        notes.push((Some(row.clone()), Effect::Unknown));
+    }
+    let removed = body["remove"].as_array().into_iter().flatten().filter_map(bytes);
+    notes.extend(removed.map(|name| (Some(row.item(&name)), Effect::put(None, None))));
     let assigned = match kind {
-        _ if !body["pop"].is_null() || !body["move"].is_null() => {
-            return vec![(Some(row.clone()), Effect::Decide)];
-        }
-        "lists" if !body["set"].is_null() => return vec![(Some(row.clone()), Effect::Unknown)],
         "maps" => &body["set"],
         "sorted-sets" => &body["add"],
-        _ => return Vec::new(),
+        _ => &Value::Null,
     };
-    let named = assigned.as_object().into_iter().flatten();
-    let named = named.map(|(name, value)| (name.clone().into_bytes(), value));
-    let listed = assigned.as_array().into_iter().flatten();
-    let listed = listed.filter_map(|it| Some((bytes(&it["name"])?, &it["value"])));
-    let assigned = named.chain(listed).map(|(name, value)| {
+    notes.extend(named(assigned).map(|(name, value)| {
         let value = bytes(value).unwrap_or_else(|| value.to_string().into_bytes());
-        (name, if kind == "maps" { Effect::put(Some(&value), None) } else { Effect::score(&value) })
-    });
-    let removed = body["remove"].as_array().into_iter().flatten().filter_map(bytes);
-    let all = removed.map(|name| (name, Effect::Remove)).chain(assigned);
-    all.map(|(name, effect)| (Some(row.item(&name)), effect)).collect()
+        let effect =
+            if kind == "maps" { Effect::put(Some(&value), None) } else { Effect::score(&value) };
+        (Some(row.item(&name)), effect)
+    }));
+    notes.extend(updates(kind, row, body));
+    notes
+}
+
+/// Its increments, new elements and pops.
+fn updates(kind: &str, row: &Row, body: &Value) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for (verb, value) in body.as_object().into_iter().flatten().filter(|it| !it.1.is_null()) {
+        let text = |value: &Value| format!("{verb} {value}").into_bytes();
+        let add = |row, value: &Value, again| (Some(row), Effect::addition(&text(value), again));
+        match verb.as_str() {
+            "increment" if value.is_object() || value.is_array() => {
+                notes.extend(
+                    named(value).map(|(name, by)| add(row.item(&name), by, Again::Applies)),
+                );
+            }
+            "increment" | "increment_float" | "push" => {
+                notes.push(add(row.clone(), value, Again::Applies))
+            }
+            "add" if ["sets", "grow-only-sets"].contains(&kind) => {
+                let members = value.as_array().into_iter().flatten();
+                notes.extend(
+                    members.filter_map(|it| Some(add(row.item(&bytes(it)?), it, Again::Nothing))),
+                );
+            }
+            "set" if kind == "registers" => notes.push(add(row.clone(), value, Again::Nothing)),
+            "pop" | "move" | "insert" | "amount" => {
+                notes.push((Some(row.clone()), Effect::step(&text(value), Again::Applies)));
+            }
+            _ => {}
+        }
+    }
+    notes
+}
+
+/// The entries of an object, or of a list of names and values.
+fn named(entries: &Value) -> impl Iterator<Item = (Vec<u8>, &Value)> {
+    let named = entries.as_object().into_iter().flatten();
+    let listed = entries.as_array().into_iter().flatten();
+    let listed = listed.filter_map(|it| Some((bytes(&it["name"])?, &it["value"])));
+    named.map(|(name, value)| (name.clone().into_bytes(), value)).chain(listed)
 }
 
 fn precondition(request: &Message) -> Option<State> {
@@ -249,7 +324,7 @@ fn item(
     notes: &mut Vec<Note>,
 ) -> Option<Write> {
     let Some(sort_key) = bytes(&write["sort_key"]) else {
-        notes.push((Some(partition.clone()), Effect::Remove));
+        notes.push((Some(partition.clone()), Effect::Remove(Removal::Range)));
         return Some(Write::default());
     };
     let (row, value) = (partition.item(&sort_key), bytes(&write["put"]));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::resp::{READS, SEVERAL_KEYS, is_one_of};
+use super::resp_notes::may_apply_again;
 
 /// The most scripts that are remembered. A further one may write any key.
 const MAX_SCRIPTS: usize = 10_000;
@@ -18,25 +19,34 @@ pub(super) enum Reach {
     AnyKey,
 }
 
+/// What the source of a script shows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Script {
+    pub(super) reach: Reach,
+    /// Whether it names a command whose second run changes the key again.
+    pub(super) may_apply_again: bool,
+}
+
 /// The scripts that the application has sent, by their SHA-1.
 #[derive(Debug, Default)]
-pub(crate) struct Scripts(BTreeMap<Vec<u8>, Reach>);
+pub(crate) struct Scripts(BTreeMap<Vec<u8>, Script>);
 
 impl Scripts {
-    pub(super) fn load(&mut self, source: &[u8]) -> Reach {
+    pub(super) fn load(&mut self, source: &[u8]) -> Script {
         let name = sha1_smol::Sha1::from(source).digest().to_string().into_bytes();
         match self.0.len() < MAX_SCRIPTS {
-            true => *self.0.entry(name).or_insert_with(|| reach(source)),
-            false => reach(source),
+            true => *self.0.entry(name).or_insert_with(|| read(source)),
+            false => read(source),
         }
     }
 
-    pub(super) fn named(&self, name: &[u8]) -> Reach {
-        self.0.get(&name.to_ascii_lowercase()).copied().unwrap_or(Reach::AnyKey)
+    pub(super) fn named(&self, name: &[u8]) -> Script {
+        let unknown = Script { reach: Reach::AnyKey, may_apply_again: true };
+        self.0.get(&name.to_ascii_lowercase()).copied().unwrap_or(unknown)
     }
 }
 
-fn reach(source: &[u8]) -> Reach {
+fn read(source: &[u8]) -> Script {
     let source = String::from_utf8_lossy(source);
     let tokens = tokens(&source);
     let uses = tokens.iter().enumerate().map(|(at, token)| match (*token, &tokens[at + 1..]) {
@@ -47,7 +57,9 @@ fn reach(source: &[u8]) -> Reach {
         ("redis" | "loadstring" | "_G", _) => Reach::AnyKey,
         _ => Reach::Nothing,
     });
-    uses.max().unwrap_or(Reach::Nothing)
+    let reach = uses.max().unwrap_or(Reach::Nothing);
+    let is_named = |it: &&str| may_apply_again(&it.trim_matches(['"', '\'']).to_ascii_uppercase());
+    Script { reach, may_apply_again: reach == Reach::AnyKey || tokens.iter().any(is_named) }
 }
 
 fn call(command: &str, arguments: &[&str], script: &[&str]) -> Reach {
@@ -127,7 +139,7 @@ mod tests {
             ("local call = redis.call call('SET', 'lock', 1)", Reach::AnyKey),
         ];
         for (source, expected) in cases {
-            assert_eq!(reach(source.as_bytes()), expected, "{source}");
+            assert_eq!(read(source.as_bytes()).reach, expected, "{source}");
         }
     }
 }

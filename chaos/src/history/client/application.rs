@@ -112,7 +112,7 @@ pub struct Exchange {
     pub error: Option<&'static str>,
 }
 
-/// A way in which concurrent writes harm an application's data.
+/// A way in which concurrent or repeated writes harm an application's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -125,11 +125,21 @@ pub enum FindingKind {
     FailedMerges,
     /// Two datacenters both granted a conditional write.
     DoubleGrants,
+    /// A key, field or member came back after an acknowledged delete.
+    UndoneDeletes,
+    /// A write that is not idempotent was sent again after an unknown outcome.
+    RepeatedWrites,
 }
 
 impl FindingKind {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::DiscardedWrites, Self::UnresolvedSiblings, Self::FailedMerges, Self::DoubleGrants];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::DiscardedWrites,
+        Self::UnresolvedSiblings,
+        Self::FailedMerges,
+        Self::DoubleGrants,
+        Self::UndoneDeletes,
+        Self::RepeatedWrites,
+    ];
 
     /// Its name in expectations and reports.
     #[must_use]
@@ -139,6 +149,8 @@ impl FindingKind {
             Self::UnresolvedSiblings => "unresolved siblings",
             Self::FailedMerges => "failed merges",
             Self::DoubleGrants => "double grants",
+            Self::UndoneDeletes => "undone deletes",
+            Self::RepeatedWrites => "repeated writes",
         }
     }
 
@@ -157,6 +169,14 @@ impl FindingKind {
                 "Two datacenters each told a client that the same condition held, because neither \
                  had the other's write yet."
             }
+            Self::UndoneDeletes => {
+                "A delete was acknowledged, but another datacenter's write that it had not seen \
+                 brought the data back."
+            }
+            Self::RepeatedWrites => {
+                "A client did not learn the outcome of an increment or a similar write, and sent \
+                 the same write again. If that was a retry, the write may have been applied twice."
+            }
         }
     }
 
@@ -166,7 +186,9 @@ impl FindingKind {
         match self {
             Self::DiscardedWrites => {
                 "Give the table a merge function (policy `merge:NAME`), use a counter, set or map \
-                 of a `typed` table, or write each key in one datacenter with a condition."
+                 of a `typed` table, or write each key in one datacenter with a condition. An \
+                 increment that is retried without its write id can count twice, and the Redis \
+                 protocol has no write ids."
             }
             Self::UnresolvedSiblings => {
                 "Give the table a merge function (`meridian table alter --merge`), or merge the \
@@ -179,6 +201,16 @@ impl FindingKind {
             Self::DoubleGrants => {
                 "Make every write of the key at `SERIAL`, which a minority refuses, send them all \
                  to one datacenter, or use a bounded counter for stock."
+            }
+            Self::UndoneDeletes => {
+                "Write and delete each key in one datacenter, or delete at `EACH_QUORUM`, which \
+                 fails in a partition instead of missing a write. To revoke something, write a \
+                 separate key that says so."
+            }
+            Self::RepeatedWrites => {
+                "Retry only with the same write id and in the same datacenter, as the SDKs do. The \
+                 Redis protocol has no write ids, so turn off your client's retries of such \
+                 commands, or add a unique id to a set instead of incrementing a counter."
             }
         }
     }
@@ -229,7 +261,7 @@ impl Findings {
 pub struct Finding {
     /// The key, followed by the sort key of an item.
     pub key: String,
-    /// The merge function and its error, the condition that was granted twice, or how a write was lost.
+    /// The merge function and its error, the condition that was granted twice, or how the damage came about.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// The writes that conflict.
@@ -241,13 +273,13 @@ pub struct Finding {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct FoundWrite {
-    /// `current`, `won`, `discarded`, `sibling` or `granted`.
+    /// `current`, `won`, `discarded`, `sibling`, `granted`, `survived`, `undone`, `first` or `again`.
     pub fate: String,
     /// Where it was written. Empty for a key that has no value any more.
     pub datacenter: String,
     /// When it was written; `None` if that is unknown or was before the run.
     pub at_us: Option<u64>,
-    /// The value; `None` for a delete.
+    /// The value, or the request if it is an update; `None` for a delete.
     pub value: Option<String>,
     /// What changes from the first write's value to this one.
     #[serde(default, skip_serializing_if = "String::is_empty")]

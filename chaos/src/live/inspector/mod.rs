@@ -15,15 +15,18 @@ use meridian_client::operations::{
     ListConflictsRequest,
 };
 use meridian_client::{Client, ClientError};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableSettings};
+use meridian_service::{MergeFunctions, ModuleState};
+use meridian_types::{
+    ConflictPolicy, ConsistencyLevel, Strength, TableDef, TableName, TableSettings,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::doubts::Doubts;
 use super::{Experiment, Start};
 use crate::application::{
-    ADVICE, ClientLinks, Journal, Log, Loss, ShowSortKey, TAPPED, Timeline, Unrecorded, shown,
-    shown_key,
+    ADVICE, ClientLinks, Damage, Discarded, Journal, Key, Log, Loss, ShowSortKey, TAPPED, Timeline,
+    Unrecorded, shown, shown_key,
 };
 use crate::history::{
     Application, Exchange, FaultWindow, Finding, FindingKind, Findings, FoundWrite, Gap,
@@ -48,9 +51,6 @@ const MAX_GAPS: usize = 64;
 /// The kinds of findings that a table's conflicts give.
 const LISTED: [FindingKind; 3] =
     [FindingKind::DiscardedWrites, FindingKind::UnresolvedSiblings, FindingKind::FailedMerges];
-
-/// A key and its sort key.
-type Key = (Vec<u8>, Option<Vec<u8>>);
 
 /// See the module. The application's tables are those that it creates or writes.
 pub struct Inspector<'a> {
@@ -277,14 +277,16 @@ impl<'a> Inspector<'a> {
             |name: &str| table(name)?.options.default_ttl_ms.map(Duration::from_millis);
         let (doubles, gaps) = log.doubles(timeline, &default_ttl, self.show_sort_key);
         self.found.lock().findings.extend(doubles.into_iter().take(MAX_TABLES));
-        for gap in gaps.into_iter().chain(log.journal.unread(timeline)) {
+        let mut doubts = Doubts::default();
+        log.journal.repeats(timeline).for_each(|damage| self.report(damage, &mut doubts));
+        for gap in gaps.into_iter().chain(log.journal.unread(timeline)).chain(doubts.gaps()) {
             self.gap(&gap.hides, gap.text);
         }
         for name in log.journal.shared_tables(timeline).iter().filter(|it| table(it).is_none()) {
             let name = shown(name.as_bytes());
             let text =
                 format!("table {name} was not examined; do not drop it before the verify step");
-            self.gap(&[FindingKind::DiscardedWrites], text);
+            self.gap(&[FindingKind::DiscardedWrites, FindingKind::UndoneDeletes], text);
         }
     }
 
@@ -297,13 +299,13 @@ impl<'a> Inspector<'a> {
         let (name, policy) = (table.name.to_string(), policy_and_settings(node, table).await?.0);
         let (is_typed, mut doubts) = (policy == ConflictPolicy::Typed, Doubts::default());
         let listed = match is_typed {
-            true => BTreeSet::new(),
+            true => BTreeMap::new(),
             false => self.list_conflicts(node, table, timeline, &mut doubts).await?,
         };
-        // What a merge function makes of concurrent values is the application's own choice.
-        let has_siblings = policy == ConflictPolicy::Siblings;
-        let is_merged = has_siblings && table.options.merge.is_some();
-        if let Some(log) = self.log.as_ref().filter(|_| !is_merged) {
+        if let Some(log) = &self.log {
+            let has_lattice = has_lattice(node, table).await?;
+            let has_siblings = policy == ConflictPolicy::Siblings;
+            let recorded = BTreeSet::from_iter(listed.keys().cloned());
             let default_ttl = table.options.default_ttl_ms.map(Duration::from_millis);
             let kept_since = self.kept_since.lock().get(&table.name).copied();
             let kept_since = kept_since.max(log.lock().journal.last_truncation(&name));
@@ -311,38 +313,69 @@ impl<'a> Inspector<'a> {
                 table: &name,
                 is_typed,
                 has_siblings,
+                has_lattice,
+                recorded: &recorded,
                 default_ttl,
                 kept_since,
                 listed: Instant::now(),
             };
-            for ((key, sort_key), loss, finding) in log.lock().journal.losses(table, timeline) {
-                if !has_siblings && listed.contains(&(key.to_vec(), sort_key.map(<[u8]>::to_vec))) {
-                    continue;
-                }
-                let key = shown_key(key, sort_key, self.show_sort_key);
-                let finding = Finding { key, ..finding };
-                match loss {
-                    Loss::Certain => self.add(&name, (FindingKind::DiscardedWrites, finding)),
-                    _ => doubts.add(loss, finding.key),
+            for damage in log.lock().journal.losses(table, timeline) {
+                let is_listed = !has_siblings && damage.kind == FindingKind::DiscardedWrites;
+                match listed.get(&damage.key).filter(|_| is_listed) {
+                    Some(Loss::Certain) if damage.loss == Loss::Certain => self.complete(damage),
+                    Some(loss) if *loss > Loss::Harmless && damage.loss < Loss::Certain => {}
+                    _ => self.report(damage, &mut doubts),
                 }
             }
         }
-        doubts.texts(&name).for_each(|text| self.gap(&[FindingKind::DiscardedWrites], text));
+        doubts.gaps().for_each(|gap| self.gap(&gap.hides, gap.text));
         Ok(())
     }
 
-    /// Returns the keys that it has reported.
+    fn report(&self, Damage { table, key, kind, loss, finding }: Damage, doubts: &mut Doubts) {
+        let (table, key) = (shown(table.as_bytes()), self.shown(&key));
+        match loss {
+            Loss::Certain => self.add(&table, (kind, Finding { key, ..finding })),
+            _ => doubts.add(&table, kind, loss, key),
+        }
+    }
+
+    /// Adds a lost write that left no record to the finding about the recorded ones of its key.
+    fn complete(&self, Damage { table, key, kind, finding, .. }: Damage) {
+        let (key, all) = (self.shown(&key), &mut self.found.lock().findings);
+        let all = all.iter_mut().filter(|it| it.kind == kind && it.table == table);
+        let Some(known) = all.flat_map(|it| &mut it.examples).find(|it| it.key == key) else {
+            return;
+        };
+        let is_new = |write: &FoundWrite| {
+            let is_same =
+                |it: &FoundWrite| (&it.datacenter, &it.value) == (&write.datacenter, &write.value);
+            !known.writes.iter().any(is_same)
+        };
+        let new = Vec::from_iter(finding.writes.into_iter().filter(is_new));
+        if new.iter().any(|it| it.fate == "discarded") {
+            // Both lists begin with the latest writes.
+            known.writes.splice(1..1, new);
+            known.reason = format!("{} {}", finding.reason, known.reason).trim().to_owned();
+        }
+    }
+
+    fn shown(&self, (key, sort_key): &Key) -> String {
+        shown_key(key, sort_key.as_deref(), self.show_sort_key)
+    }
+
+    /// Reports the conflicts that are damage, and returns the verdicts on all.
     async fn list_conflicts(
         &self,
         node: &Client,
         table: &TableDef,
         timeline: &Timeline<'_>,
         doubts: &mut Doubts,
-    ) -> Result<BTreeSet<Key>, ClientError> {
+    ) -> Result<BTreeMap<Key, Loss>, ClientError> {
         let (name, mut request) = (table.name.to_string(), ListConflictsRequest::default());
         request.table.clone_from(&name);
         request.consistency = ConsistencyLevel::EachQuorum.to_string();
-        let (mut keys, mut reported) = (0, BTreeSet::new());
+        let (mut keys, mut verdicts) = (0, BTreeMap::new());
         loop {
             let page = node.admin(&request).await?;
             if page.counts_only || !page.unreachable.is_empty() {
@@ -356,62 +389,70 @@ impl<'a> Inspector<'a> {
             for mut conflict in page.conflicts {
                 keys += 1;
                 let key = key_of(&conflict);
-                let shown = shown_key(&key.0, key.1.as_deref(), self.show_sort_key);
-                match self.drop_own_overwrites(&name, &mut conflict, timeline) {
-                    Loss::Harmless => continue,
+                let (loss, winners) = self.drop_own_overwrites(&name, &mut conflict, timeline);
+                let shown = self.shown(&key);
+                match loss {
+                    Loss::Harmless => {}
                     Loss::Certain => {
-                        self.add(&name, finding(&conflict, shown, table, timeline.start))
+                        self.add(&name, finding(&conflict, winners, shown, table, timeline.start));
                     }
-                    loss => doubts.add(loss, shown),
+                    loss => doubts.add(&name, FindingKind::DiscardedWrites, loss, shown),
                 }
-                reported.insert(key);
+                verdicts.insert(key, loss);
             }
             request.cursor = page.next;
             if request.cursor.is_none() {
-                return Ok(reported);
+                return Ok(verdicts);
             } else if keys >= MAX_KEYS_PER_TABLE {
                 // Those that were counted may all have been harmless.
                 self.gap(
                     &LISTED,
                     format!("table {name} has more conflicts than the {keys} counted"),
                 );
-                return Ok(reported);
+                return Ok(verdicts);
             }
         }
     }
 
-    /// Removes the discarded writes that their own clients replaced, and judges the rest.
+    /// Removes the discarded writes that their own clients replaced. Returns the verdict on the
+    /// rest, and for each remaining version the write to which it lost.
     fn drop_own_overwrites(
         &self,
         table: &str,
         conflict: &mut Conflict,
         timeline: &Timeline<'_>,
-    ) -> Loss {
+    ) -> (Loss, Vec<Option<FoundWrite>>) {
         if conflict.kind != "discarded" {
-            return Loss::Certain;
+            return (Loss::Certain, Vec::new());
         }
         let (log, empty) = (self.log.as_ref().map(|log| log.lock()), Journal::default());
         let journal = log.as_ref().map_or(&empty, |log| &log.journal);
-        let current =
+        let current_ms =
             conflict.versions.iter().find(|it| it.number == 1).and_then(|it| it.written_ms);
-        let current = (current, Duration::from_micros(self.experiment.skew.0));
-        let ((key, sort_key), mut worst) = (key_of(conflict), Loss::Harmless);
+        let ((key, sort_key), mut worst, mut winners) =
+            (key_of(conflict), Loss::Harmless, Vec::new());
         conflict.versions.retain(|version| {
             if version.number == 1 {
+                winners.push(None);
                 return true;
             }
             let value = version.value_base64.as_deref().map(bytes);
-            let write = (&*version.datacenter, version.written_ms.unwrap_or(0), value.as_deref());
-            let loss = journal.judge_discarded(
-                (table, &key, sort_key.as_deref()),
-                write,
-                current,
-                timeline,
-            );
+            let discarded = Discarded {
+                table,
+                key: &key,
+                sort_key: sort_key.as_deref(),
+                datacenter: &version.datacenter,
+                value: value.as_deref(),
+                written_ms: version.written_ms.unwrap_or(0),
+                current_ms,
+                skew: Duration::from_micros(self.experiment.skew.0),
+            };
+            let (loss, winner) = discarded.judge(journal, timeline);
             worst = worst.max(loss);
+            winners.extend((loss != Loss::Harmless).then_some(winner));
             loss != Loss::Harmless
         });
-        worst
+        (worst, winners)
     }
 
     fn add(&self, table: &str, (kind, finding): (FindingKind, Finding)) {
@@ -462,6 +503,18 @@ async fn policy_and_settings(
     Ok((of_items.unwrap_or(table.options.policy), settings))
 }
 
+/// Whether a table has a merge function for which two equal values mean the same as one.
+async fn has_lattice(node: &Client, table: &TableDef) -> Result<bool, ClientError> {
+    let Some(merge) = &table.options.merge else { return Ok(false) };
+    if let Some(builtin) = meridian_merge::builtin(&merge.function) {
+        return Ok(builtin.strength == Strength::Lattice);
+    }
+    let functions = node.merge_functions(MergeFunctions::List).await?;
+    let own = functions.iter().filter(|it| it.name == merge.function);
+    let mut active = own.flat_map(|it| &it.modules).filter(|it| it.state == ModuleState::Active);
+    Ok(active.any(|it| it.strength == Strength::Lattice))
+}
+
 fn bytes(base64: &str) -> Vec<u8> {
     STANDARD.decode(base64).unwrap_or_default()
 }
@@ -472,6 +525,7 @@ fn key_of(conflict: &Conflict) -> Key {
 
 fn finding(
     conflict: &Conflict,
+    winners: Vec<Option<FoundWrite>>,
     key: String,
     table: &TableDef,
     start: &Start,
@@ -500,7 +554,23 @@ fn finding(
         value: version.value_base64.as_ref().map(|value| shown(&bytes(value))),
         difference: shown(version.difference.as_bytes()),
     });
-    (kind, Finding { key, reason, writes: writes.collect() })
+    let (current, mut winners) = (conflict.versions.first(), winners.into_iter());
+    let is_current = |dc: &String| current.is_some_and(|it| it.datacenter == *dc);
+    let (mut all, mut lacks_winner) = (Vec::new(), false);
+    for write in writes {
+        // The current value may be a later write, even of the datacenter that lost.
+        let winner = winners.next().flatten();
+        lacks_winner |=
+            write.fate == "discarded" && winner.is_none() && is_current(&write.datacenter);
+        let winner = winner.filter(|it| !is_current(&it.datacenter) && !all.contains(it));
+        all.extend(winner.into_iter().chain([write]));
+    }
+    if lacks_winner {
+        reason = format!("the write that won may have been overwritten since {reason}")
+            .trim_end()
+            .to_owned();
+    }
+    (kind, Finding { key, reason, writes: all })
 }
 
 #[cfg(test)]
