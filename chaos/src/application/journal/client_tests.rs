@@ -176,6 +176,9 @@ async fn equal_fills_of_a_missing_key_lose_nothing() {
         ("MGET j k!*2\r\n$-1\r\n+5, SET k 6", FAIL),
         ("HGET k f, HGET k g!$-1, HSET k f 6", FAIL),
         ("GET k!+0, SET k 1", FAIL),
+        ("GET k!$-1, SET k 1", DOUBT),
+        ("HGET k f!$-1, HSET k f -2.5", DOUBT),
+        ("SET k 1", PASS),
         ("GET k, STRLEN k!:0, SET k 6", DOUBT),
     ];
     for (commands, expected) in cases {

@@ -304,7 +304,7 @@ impl<'a> Slot<'a> {
             },
             _ => return Loss::Harmless,
         };
-        let any = |write| self.follows_read(write, |_, _| true);
+        let any = |write| self.follows_read(write, |_, _| true).max(self.starts_count(write));
         if !second.has_process_of(first) {
             return most.min(any(first)).min(any(second));
         }
@@ -314,6 +314,17 @@ impl<'a> Slot<'a> {
         let near = self.follows_read(second, |it, _| is_near(it));
         let far = self.follows_read(first, |it, _| !is_near(it));
         most.min(again.min(any(first)).max(near.min(far)))
+    }
+
+    /// A number that is written to a missing key fills a cache, or is a counter's first increment.
+    fn starts_count(&self, write: &Entry) -> Loss {
+        let is_number = write.effect.text().is_some_and(|it| it.parse::<f64>().is_ok());
+        let clients = &self.journal.clients;
+        let found_nothing = clients.reads_before(self.row, write).any(|(reader, at)| {
+            matches!(reader.sight, Sight::Absent | Sight::Empty)
+                && clients.may_be_from(write, reader.process, at)
+        });
+        if is_number && found_nothing { Loss::UnknownRead } else { Loss::Harmless }
     }
 
     /// Whether the client of a write had read a value of its key, in a read that `counts`.
