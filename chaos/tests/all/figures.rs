@@ -42,10 +42,13 @@ fn a_datacenter_comes_back_and_hints_are_delivered() {
 
 #[test]
 fn clients_hardly_notice_a_node_that_joins() {
-    let figure = figures::join(Micros::from_secs(3)).unwrap();
-    let slowest = |when| get(&figure, &format!("{when}: 99th percentile in ms"));
-    assert!(slowest("while it joins") <= 1.5 * slowest("before"), "{figure:#?}");
-    assert!(get(&figure, "while it joins: requests") > 500.0, "{figure:#?}");
+    // The window shifts the join against the nodes' periodic work.
+    for window_ms in [3_000, 3_200, 3_400] {
+        let figure = figures::join(Micros(window_ms * 1_000)).unwrap();
+        let slowest = |when| get(&figure, &format!("{when}: 99th percentile in ms"));
+        assert!(slowest("while it joins") <= 1.5 * slowest("before"), "{figure:#?}");
+        assert!(get(&figure, "while it joins: requests") > 500.0, "{figure:#?}");
+    }
 }
 
 #[test]

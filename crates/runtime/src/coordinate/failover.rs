@@ -92,12 +92,14 @@ pub(crate) struct RetryRule {
     /// The next pause, which doubles, and the one at which the command gives up.
     pauses_ms: Range<u64>,
     unknown: Option<RequestError>,
+    /// Whether a replica has already reported other owners.
+    is_redirected: bool,
 }
 
 impl RetryRule {
     /// For a command that waits for new owners or lagging replicas for as long as it has time.
     pub(crate) const fn new(budget: Budget) -> Self {
-        Self { budget, pauses_ms: 5..u64::MAX, unknown: None }
+        Self { budget, pauses_ms: 5..u64::MAX, unknown: None, is_redirected: false }
     }
 
     /// Whether the next attempt would still have half of the command's time.
@@ -118,6 +120,12 @@ impl RetryRule {
             !self.pauses_ms.is_empty() && self.budget.deadline().since(env.now()) > pause;
         if is_unknown && !is_harmless || !is_transient || !has_time {
             return Err(self.unknown.take().filter(|_| !is_unknown).unwrap_or(error));
+        }
+        // The refusal of a sealed vnode is all that a read needs to include its new owner.
+        if matches!(error, RequestError::OwnersChanged { write: false, .. })
+            && !std::mem::replace(&mut self.is_redirected, true)
+        {
+            return Ok(());
         }
         if is_unknown {
             self.unknown = Some(error);

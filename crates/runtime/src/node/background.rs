@@ -2,9 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
-use futures::future::join;
-
 use super::wiring::Subsystems;
 use crate::env::{Tasks, watch_pauses};
 
@@ -31,9 +28,8 @@ impl Subsystems {
         tasks.spawn(scope, "replication lag", Arc::clone(&self.completeness).run());
         tasks.spawn(scope, "gauges", Arc::clone(&self.gauges).run());
         tasks.spawn(scope, "hot keys", Arc::clone(&self.hot_spots).watch());
-        let modules = Arc::clone(&self.merger).fetch_missing_modules();
-        let summaries = Arc::clone(&self.summariser).run();
-        tasks.spawn(scope, "merge modules and summaries", join(modules, summaries).map(drop));
+        tasks.spawn(scope, "merge modules", Arc::clone(&self.merger).fetch_missing_modules());
+        tasks.spawn(scope, "summaries", Arc::clone(&self.summariser).run());
         tasks.spawn(scope, "batch completion", Arc::clone(&self.batches).finish());
         tasks.spawn(scope, "abandoned transactions", Arc::clone(&self.stager).resolve_abandoned());
         tasks.spawn(scope, "hold resolution", Arc::clone(&self.hold_resolver).run());
