@@ -64,15 +64,20 @@ impl Line {
         Self::new(&name, Color::Datacenter(history.dcs.values().filter(|it| **it < name).count()))
     }
 
-    /// The attributes of a path that looks like this line.
-    fn style(&self) -> String {
+    /// The class that gives it its colour.
+    fn class(&self) -> String {
         let (palette, nth) = match self.color {
             Color::Datacenter(nth) => ('s', nth),
             Color::Error(nth) => ('e', nth),
         };
+        format!("{palette}{}", nth % COLORS)
+    }
+
+    /// The attributes of a path that looks like this line.
+    fn style(&self) -> String {
         let dashed = if self.is_dashed { " dashed" } else { "" };
-        let (color, pattern) = (nth % COLORS, PATTERNS[self.pattern % PATTERNS.len()]);
-        format!(r#"class="line {palette}{color}{dashed}" stroke-dasharray="{pattern}""#)
+        let (color, pattern) = (self.class(), PATTERNS[self.pattern % PATTERNS.len()]);
+        format!(r#"class="line {color}{dashed}" stroke-dasharray="{pattern}""#)
     }
 }
 
@@ -176,13 +181,23 @@ impl<'a> Timeline<'a> {
         let mut command = 'M';
         for (at, value) in &line.points {
             if let Some(value) = value {
-                // The empty segment makes an isolated point visible.
-                let dot = if command == 'M' { "h0" } else { "" };
-                write!(out, "{command}{:.1} {:.1}{dot}", self.x(*at), axis.y(*value))?;
+                write!(out, "{command}{:.1} {:.1}", self.x(*at), axis.y(*value))?;
             }
             command = if value.is_some() { 'L' } else { 'M' };
         }
-        write!(out, r#""><title>{}</title></path>"#, Escaped(&line.label))
+        write!(out, r#""><title>{}</title></path>"#, Escaped(&line.label))?;
+        // A path does not show a point that has no neighbour.
+        let (class, radius) = (line.class(), if line.is_dashed { 2 } else { 3 });
+        for run in line.points.split(|(_, value)| value.is_none()) {
+            if let [(at, Some(value))] = run {
+                let (x, y) = (self.x(*at), axis.y(*value));
+                write!(
+                    out,
+                    r#"<circle class="point {class}" cx="{x:.1}" cy="{y:.1}" r="{radius}"/>"#
+                )?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -19,6 +19,8 @@ pub struct Suite {
     scenario: String,
     seed: Option<u64>,
     seconds: f64,
+    /// The command that repeats the run, if it is known.
+    replay: String,
     /// The name, the XML tag and the text of each test case.
     cases: Vec<(String, &'static str, String)>,
 }
@@ -57,12 +59,9 @@ impl Suite {
                 format!("the scenario expects a violation of `{expected}`, but there was none");
             cases.push(("expected violation".to_owned(), FAILED, text));
         }
-        for (.., text) in cases.iter_mut().filter(|it| it.1 == FAILED && !history.source.is_empty())
-        {
-            *text = format!("{}\n\nreplay: {}", text.trim_end(), history.source);
-        }
         let seconds = seconds(history.converged.unwrap_or(history.healed));
-        Self { scenario: history.scenario.clone(), seed: Some(history.seed), seconds, cases }
+        let (scenario, replay) = (history.scenario.clone(), history.source.clone());
+        Self { scenario, seed: Some(history.seed), seconds, replay, cases }
     }
 
     /// The verdict over several seeds, with the reason if they did not pass.
@@ -74,7 +73,20 @@ impl Suite {
             Some(_) => FAILED,
         };
         let cases = vec![("verdict".to_owned(), tag, problem.unwrap_or_default())];
-        Self { scenario: scenario.to_owned(), seed: None, seconds: 0.0, cases }
+        Self {
+            scenario: scenario.to_owned(),
+            seed: None,
+            seconds: 0.0,
+            replay: String::new(),
+            cases,
+        }
+    }
+
+    /// Gives the verdict over several seeds the command that repeats the first one that failed.
+    #[must_use]
+    pub fn with_replay_of(self, seeds: &[Self]) -> Self {
+        let first = seeds.iter().min_by_key(|it| (it.count(FAILED) == 0, it.seed));
+        Self { replay: first.map(|it| it.replay.clone()).unwrap_or_default(), ..self }
     }
 
     /// Marks inconclusive checks as skipped, for a seed of a series that passed in spite of them.
@@ -109,6 +121,10 @@ impl Suite {
             if *tag != PASSED {
                 write!(out, r#" message="{}""#, Escaped(text.lines().next().unwrap_or_default()))?;
             }
+            let text = match *tag == FAILED && !self.replay.is_empty() {
+                true => &format!("{}\n\nreplay: {}", text.trim_end(), self.replay),
+                false => text,
+            };
             writeln!(out, ">{}</{tag}></testcase>", Escaped(text))?;
         }
         writeln!(out, "  </testsuite>")

@@ -136,7 +136,11 @@ pub(super) fn run(args: &CheckArgs, output: Output) -> Result<(), Failure> {
             "--expect names the datacenter `{dc}`; {name} has {known}"
         )));
     }
-    history.expectations.extend(args.expect.iter().cloned());
+    for expectation in &args.expect {
+        if !history.expectations.contains(expectation) {
+            history.expectations.push(expectation.clone());
+        }
+    }
     let verdict = finish(&history, None, &mut series);
     series.conclude(verdict)
 }

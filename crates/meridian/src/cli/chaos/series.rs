@@ -96,7 +96,8 @@ impl<'a> Series<'a> {
             }
             let problem = verdict.as_ref().err().map(ToString::to_string);
             let is_inconclusive = !matches!(verdict, Err(Failure::Partial(_)));
-            self.suites.push(Suite::of_seeds(self.scenario, problem, is_inconclusive));
+            let all = Suite::of_seeds(self.scenario, problem, is_inconclusive);
+            self.suites.push(all.with_replay_of(&self.suites));
         }
         let path = self.reports.junit.as_deref().filter(|_| !self.suites.is_empty());
         save(path, |out| write_junit(&self.suites, out), self.output)?;
