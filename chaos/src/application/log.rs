@@ -86,12 +86,14 @@ impl Log {
         &self,
         timeline: &Timeline<'_>,
         default_ttl: &dyn Fn(&str) -> Option<Duration>,
+        has_siblings: &dyn Fn(&str) -> bool,
         show_sort_key: ShowSortKey,
     ) -> (Vec<Findings>, Vec<Gap>) {
         self.grants.doubles(&Context {
             journal: &self.journal,
             timeline,
             default_ttl,
+            has_siblings,
             show_sort_key,
         })
     }

@@ -118,6 +118,6 @@ impl Run {
     }
 
     pub(super) fn doubles(&self, default_ttl: Option<Duration>) -> (Vec<Findings>, Vec<Gap>) {
-        self.log.lock().doubles(&self.timeline(), &|_| default_ttl, shown)
+        self.log.lock().doubles(&self.timeline(), &|_| default_ttl, &|_| false, shown)
     }
 }

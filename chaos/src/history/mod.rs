@@ -26,6 +26,7 @@ pub(crate) use call_text::CallText;
 pub use client::application::{
     Application, Exchange, Exit, Finding, FindingKind, Findings, FoundWrite, Gap, Phase, Step,
 };
+pub(crate) use client::application::{LATE_WRITE, OTHER_TYPE};
 pub use client::{
     Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError,
     Request, WanSample,

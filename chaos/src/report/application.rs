@@ -36,7 +36,7 @@ impl Page<'_> {
                 "<section class=\"{class}\"><h2>{verb}: {}</h2><p>{}</p><p><b>Remedy:</b> {}</p>",
                 Escaped(&findings.title()),
                 with_code(findings.kind.cause()),
-                with_code(findings.kind.remedy()),
+                with_code(&findings.remedy()),
             )?;
             self.keys(findings)?;
             writeln!(self.out, "</section>")?;

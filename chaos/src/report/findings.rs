@@ -37,7 +37,7 @@ pub(crate) fn findings_text(history: &History, findings: &Findings, keys: usize)
     if let more @ 1.. = findings.keys.saturating_sub(shown) {
         lines.push(format!("  and {more} more"));
     }
-    lines.push(format!("  Remedy: {}", findings.kind.remedy()));
+    lines.push(format!("  Remedy: {}", findings.remedy()));
     lines.join("\n")
 }
 

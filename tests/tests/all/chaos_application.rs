@@ -29,7 +29,8 @@ const SETUP: &str = r#"export MERIDIAN_ADDRESS=$CHAOS_GRPC_US
 "$MERIDIAN" table create app.tags --policy merge:union-json &&
 "$MERIDIAN" table create app.stock --policy merge:max &&
 "$MERIDIAN" table create app.chat --policy lww --sort-key &&
-"$MERIDIAN" put app.stock tea 10 && mkfifo done"#;
+"$MERIDIAN" table create app.shelf --policy lww &&
+"$MERIDIAN" put app.shelf tea 10 && mkfifo done"#;
 
 /// Creates one more table, and leaves the requests to the test.
 const APPLICATION: &str = r#""$MERIDIAN" table create app.homes --policy lww --address $CHAOS_GRPC_EU; env > env; cat done"#;
@@ -162,7 +163,7 @@ async fn write_in(dc: &str, client: &Client, variable: impl Fn(&str) -> String) 
         table(name).put("<ann>", format!("from {dc}")).await.unwrap();
     }
     table("app.chat").partition("lobby").put("m1", format!("from {dc}")).await.unwrap();
-    table("app.stock").update("tea", |_| Update::put("9")).await.unwrap();
+    table("app.shelf").update("tea", |_| Update::put("9")).await.unwrap();
     let address = |protocol| variable(&format!("CHAOS_{protocol}_{}", dc.to_uppercase()));
     assert!(send(&address("RESP"), &format!("SET lock {dc} NX EX 60\nQUIT\n")).starts_with("+OK"));
     let head = "Host: localhost\nIf-None-Match: *\nConnection: close\nContent-Length: 1";
@@ -257,6 +258,26 @@ async fn equal_writes_are_a_lost_update_only_after_reads_of_a_value() {
         .map(|it| format!("in 1 key of table {it}\n  key n: both clients read the key"));
     run.assert_verdict("no findings", 1, &[&found[0], &found[1], &found[2]]);
     assert!(!run.read("log").contains("of table app.most"), "{}", run.read("log"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_merge_table_a_lock_is_a_double_grant_but_an_update_is_not() {
+    let mut run = Run::partitioned("").await;
+    for (dc, value) in [("US", "1"), ("EU", "2")] {
+        let client =
+            Client::builder(ClientOptions::new([run.variable(&format!("CHAOS_GRPC_{dc}"))]));
+        let most = client.connect().await.unwrap().table("app.most").unwrap();
+        most.update("score", |_| Update::put(value)).await.unwrap();
+        run.redis(dc, &format!("SELECT app.most\nSET lock {value} NX"));
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no findings", 1, &["double grants in 1 key of table app.most\n  key lock"]);
+    let check = |times| {
+        let expectations = ["--expect", "no double grants"].repeat(times);
+        ended(chaos(run.folder.path(), &[&["check", "h"], &expectations[..]].concat()))
+    };
+    assert_eq!(check(2), check(1));
+    assert!(run.read("r").contains(r#"<circle class="point"#));
 }
 
 #[tokio::test(flavor = "multi_thread")]

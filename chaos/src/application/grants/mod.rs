@@ -2,6 +2,7 @@
 //!
 //! Two successful writes with the same condition on one key are a double grant, unless something
 //! between them made the condition true again. Where that is not known, the key is a gap.
+//! On a table that keeps both writes, a condition that only guards an update grants nothing.
 
 mod release;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::release::{Events, Proof};
-use super::journal::{Again, Effect, Journal, Note, Sender, Timeline};
+use super::journal::{Effect, Journal, Note, Sender, Timeline};
 use super::{ADVICE, ShowSortKey, shown, shown_key};
 use crate::history::{Finding, FindingKind, Findings, FoundWrite, Gap};
 
@@ -130,6 +131,8 @@ pub(super) struct Condition {
     listed: Box<[u64]>,
     /// The written value as a finding shows it.
     value: Option<String>,
+    /// Whether it has the form in which the SDKs' `update` sends it.
+    is_update: bool,
 }
 
 impl Write {
@@ -147,13 +150,13 @@ impl Write {
 
     /// A change of a key's TTL.
     pub(super) fn touch(row: Row, ttl: Option<Duration>) -> Self {
-        let (leaves, effect) = (Some(State::Same), Some(Effect::Expire(ttl)));
+        let (leaves, effect) = (Some(State::Same), Some(Effect::expire(ttl)));
         Self { leaves, ttl: ttl.map_or(Ttl::NEVER, Ttl::After), effect, ..Self::change(row) }
     }
 
-    /// An addition to a bounded counter, over which a concurrent delete wins.
+    /// An addition to a bounded counter.
     pub(super) fn bounded(row: Row, amount: impl Display, write_id: Option<&[u8]>) -> Self {
-        let effect = Effect::step(format!("add {amount}").as_bytes(), Again::Applies);
+        let effect = Effect::bounded(format!("add {amount}").as_bytes());
         Self { effect: Some(effect), ..Self::change(row) }.only_if(None, None, write_id)
     }
 
@@ -162,6 +165,7 @@ impl Write {
         let row = row.as_ref()?;
         let (key, field) = (Row::new(&row.table, &row.key), row.sort_key.as_deref().map(xxh3_64));
         let (leaves, ttl) = match (effect, field) {
+            _ if effect.removes_some() => (None, Ttl::Keep),
             (Effect::Assign { hash, ttl, .. }, None) => {
                 (Some(State::Value((*hash)?)), Ttl::of_put(*ttl))
             }
@@ -200,8 +204,12 @@ impl Write {
             self.require_value();
         }
         let id = write_id.filter(|id| !id.is_empty()).map(xxh3_64);
-        let condition =
-            |expects| Condition { expects, listed: Box::new([]), value: value.map(shown) };
+        let condition = |expects| Condition {
+            expects,
+            listed: Box::new([]),
+            value: value.map(shown),
+            is_update: false,
+        };
         Self { condition: expects.map(condition), id, ..self }
     }
 
@@ -227,6 +235,11 @@ impl Write {
 
     pub(super) fn expects(&self) -> Option<State> {
         self.condition.as_ref().map(|it| it.expects)
+    }
+
+    /// Notes that its condition may be that of an SDK's `update`.
+    pub(super) fn mark_update(&mut self) {
+        self.condition.iter_mut().for_each(|it| it.is_update = true);
     }
 
     /// Gives its condition the versions of its `If-Match` list.
@@ -294,7 +307,33 @@ pub(super) struct Context<'a> {
     pub(super) journal: &'a Journal,
     pub(super) timeline: &'a Timeline<'a>,
     pub(super) default_ttl: &'a dyn Fn(&str) -> Option<Duration>,
+    /// Whether a table keeps concurrent values, as siblings or for its merge function.
+    pub(super) has_siblings: &'a dyn Fn(&str) -> bool,
     pub(super) show_sort_key: ShowSortKey,
+}
+
+impl Context<'_> {
+    /// Whether two grants only guarded updates, both of which their table keeps.
+    fn are_updates(&self, row: &Row, pair: [&Event; 2]) -> Proof {
+        let is_update = |grant: &Event| match &grant.condition {
+            Some(Condition { expects: State::Absent, is_update, .. }) => {
+                match self.journal.follows_read(row, &grant.attempt) {
+                    true if *is_update => Proof::Yes,
+                    // A client may also look at a lock before it takes it.
+                    true => Proof::Maybe,
+                    false => Proof::No,
+                }
+            }
+            // A delete leaves no value to merge, and may have claimed the old one.
+            _ if grant.leaves == Some(State::Absent) => Proof::Maybe,
+            _ => Proof::Yes,
+        };
+        if (self.has_siblings)(&row.table) {
+            is_update(pair[0]).min(is_update(pair[1]))
+        } else {
+            Proof::No
+        }
+    }
 }
 
 impl Grants {
@@ -354,7 +393,7 @@ impl Grants {
         let mut tables: BTreeMap<&str, Findings> = BTreeMap::new();
         let mut doubts: BTreeMap<&str, (u64, String)> = BTreeMap::new();
         for (row, events) in &self.rows {
-            let doubt = || Some((Proof::Maybe, uncompared_pair(events, context)?));
+            let doubt = || Some((Proof::Maybe, uncompared_pair(row, events, context)?));
             match self
                 .worst_pair(row, events, context)
                 .filter(|it| it.0 < Proof::Yes)
@@ -377,8 +416,8 @@ impl Grants {
             let text = format!(
                 "{keys} key{plural} of table {table} may have been granted twice, such as \
                  {example}: the run cannot tell whether the first grant had ended for the \
-                 second; use each such key in one datacenter, write it at `SERIAL` and without \
-                 scripts, or {ADVICE}"
+                 second, or only guarded an update that the table merges; use each such key in \
+                 one datacenter, write it at `SERIAL` and without scripts, or {ADVICE}"
             );
             Gap { hides: vec![FindingKind::DoubleGrants], text }
         };
@@ -407,7 +446,7 @@ impl Grants {
         let events =
             Events::new(events, &self.anywhere, (context.default_ttl)(&row.table), context);
         for pair in pairs {
-            match events.are_apart(pair) {
+            match events.are_apart(pair).max(context.are_updates(row, pair)) {
                 Proof::No => return Some((Proof::No, pair)),
                 proof if proof < worst.0 => worst = (proof, pair),
                 _ => {}
@@ -459,7 +498,11 @@ impl Condition {
 }
 
 /// Two concurrent grants whose conditions may describe one state in different ways.
-fn uncompared_pair<'a>(events: &'a [Event], context: &Context<'_>) -> Option<[&'a Event; 2]> {
+fn uncompared_pair<'a>(
+    row: &Row,
+    events: &'a [Event],
+    context: &Context<'_>,
+) -> Option<[&'a Event; 2]> {
     let grants = events.iter().filter_map(|it| Some((it.condition.as_ref()?, it)));
     let mut grants = Vec::from_iter(grants);
     grants.sort_by_key(|(_, it)| it.attempt.ended);
@@ -469,7 +512,9 @@ fn uncompared_pair<'a>(events: &'a [Event], context: &Context<'_>) -> Option<[&'
         latest.insert((form, context.timeline.dc(grant)), grant);
         let others = latest.range((other_form, DcId(0))..).take_while(|(it, _)| it.0 == other_form);
         let other = others.map(|(_, it)| *it).find(|it| {
-            !grant.is_retry_of(it) && !context.journal.has_seen(grant, it, context.timeline)
+            !grant.is_retry_of(it)
+                && !context.journal.has_seen(grant, it, context.timeline)
+                && context.are_updates(row, [it, grant]) < Proof::Yes
         });
         Some([other?, grant])
     })

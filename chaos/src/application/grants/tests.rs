@@ -1,4 +1,5 @@
 use super::*;
+use crate::application::journal::Sight;
 use crate::application::testing::Run;
 
 const US: NodeId = NodeId(1);
@@ -111,7 +112,11 @@ const UNKNOWN: &str = "inconclusive";
 const PASSED: &str = "passed";
 
 fn verdict(run: &Run) -> &'static str {
-    match run.doubles(None) {
+    verdict_of(run.doubles(None))
+}
+
+fn verdict_of(doubles: (Vec<Findings>, Vec<Gap>)) -> &'static str {
+    match doubles {
         (found, _) if !found.is_empty() => FOUND,
         (_, gaps) if !gaps.is_empty() => UNKNOWN,
         _ => PASSED,
@@ -243,4 +248,31 @@ async fn a_transaction_is_compared_on_each_field_that_it_read() {
         (&both("HGET k f!+1, HGET k g!+2", "HGET k f!+3, HGET k g!+4", set), PASSED),
     ])
     .await;
+}
+#[test]
+fn a_condition_that_guards_an_update_grants_nothing_if_the_table_keeps_both_values() {
+    let (version, absent) = (Some(State::version(["v"])), Some(State::Absent));
+    let mut creation = put(Some("a"), absent);
+    creation.mark_update();
+    let cases = [
+        (put(Some("a"), version), true, PASSED),
+        (creation.clone(), true, PASSED),
+        (creation, false, FOUND),
+        (put(Some("a"), absent), false, FOUND),
+        (put(Some("a"), absent), true, UNKNOWN),
+        (put(None, version), true, UNKNOWN),
+    ];
+    for (write, has_read, expected) in cases {
+        let run = Run::new();
+        for (node, second) in [(US, 11), (EU, 13)] {
+            let (at, fate, sender) = (run.at(10.5), Fate::Acknowledged, Sender::default());
+            if has_read {
+                let read = Attempt { node, began: at, ended: at, fate, sender };
+                run.log.lock().journal.read(Row::new("a.t", b"k"), Sight::Absent, read);
+            }
+            record(&run, (write.clone(), node, second, fate));
+        }
+        let merging = run.log.lock().doubles(&run.timeline(), &|_| None, &|_| true, shown);
+        assert_eq!((verdict_of(merging), verdict(&run)), (expected, FOUND), "{write:?}");
+    }
 }

@@ -8,13 +8,13 @@ use crate::application::testing::Run;
 use crate::history::FindingKind;
 use crate::proxy::Tap;
 
-const PASS: &str = "pass";
-const DOUBT: &str = "inconclusive";
-const FAIL: &str = "fail";
+pub(super) const PASS: &str = "pass";
+pub(super) const DOUBT: &str = "inconclusive";
+pub(super) const FAIL: &str = "fail";
 
 static NO_KEYS: BTreeSet<Key> = BTreeSet::new();
 
-fn table(run: &Run, is_typed: bool) -> Unrecorded<'static> {
+pub(super) fn table(run: &Run, is_typed: bool) -> Unrecorded<'static> {
     let listed = run.at(30.0);
     Unrecorded {
         table: "redis.db0",
@@ -28,7 +28,7 @@ fn table(run: &Run, is_typed: bool) -> Unrecorded<'static> {
     }
 }
 
-fn verdict(run: &Run, table: Unrecorded<'_>) -> &'static str {
+pub(super) fn verdict(run: &Run, table: Unrecorded<'_>) -> &'static str {
     let (timeline, log) = (run.timeline(), run.log.lock());
     worst(log.journal.losses(table, &timeline))
 }

@@ -175,9 +175,9 @@ impl Clients {
     pub(super) fn reads_before(
         &self,
         row: &Row,
-        write: &Entry,
+        write: impl AsRef<Attempt>,
     ) -> impl Iterator<Item = (Reader, Instant)> {
-        let (began, field) = (write.attempt.began, row.sort_key.as_deref().map(xxh3_64));
+        let (began, field) = (write.as_ref().began, row.sort_key.as_deref().map(xxh3_64));
         let reads = partitions(row).into_iter().filter_map(|it| self.reads.get(&it));
         let readers = reads.flat_map(move |it| {
             it.fields.get(&None).into_iter().chain(field.and_then(|_| it.fields.get(&field)))

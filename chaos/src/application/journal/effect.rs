@@ -21,15 +21,16 @@ pub(in crate::application) enum Effect {
         ttl: Option<Duration>,
         /// Whether it applies only if there is a value already.
         needs_value: bool,
+        types: Types,
     },
     Remove(Removal),
     /// A change that merges with concurrent ones, such as an increment.
     Update {
         text: String,
         hash: u64,
-        /// Whether it adds something that outlives a delete which has not seen it.
-        adds: bool,
+        adds: Adds,
         again: Again,
+        types: Types,
     },
     /// Sets the TTL, or removes it.
     Expire(Option<Duration>),
@@ -37,7 +38,7 @@ pub(in crate::application) enum Effect {
     Grant,
     /// A condition that it cannot compare, such as that of a pop.
     Decide,
-    /// It may assign and decide, as a script does.
+    /// It may do anything, as a script does. So does every write that the taps do not model.
     Unknown,
 }
 
@@ -49,9 +50,44 @@ pub(in crate::application) enum Removal {
     Missed,
     /// It is one of those two, as a Redis `DEL` is until its reply tells.
     IfFound,
-    /// It removes some of a partition's items.
-    Range,
+    /// It may remove any part of its key, as a trim does.
+    Partial,
+    /// It takes elements from a list. No concurrent push can bring those back.
+    Popped,
 }
+
+/// Whether an update adds something that outlives a delete which has not seen it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::application) enum Adds {
+    No,
+    /// Its reply does not tell, or is not decoded.
+    Maybe,
+    /// It did, but only because the key had a value.
+    ToValue,
+    Yes,
+}
+
+/// A data type. Of two concurrent ones, the first in this order hides the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::application) enum Type {
+    Value,
+    Register,
+    Bounded,
+    Stream,
+    List,
+    Flag,
+    GrowOnlyCounter,
+    Set,
+    GrowOnlySet,
+    Map,
+    SortedSet,
+    HyperLogLog,
+}
+
+/// The type that a write gives its key, and the one that it gives a field of a map.
+pub(in crate::application) type Types = (Type, Option<Type>);
+
+const STRING: Types = (Type::Value, None);
 
 /// What a second run of a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,12 +104,18 @@ impl Effect {
         value.map_or(Self::Remove(Removal::Written), assign)
     }
 
+    /// A change of the TTL. What a deadline in the past removes depends on the table.
+    pub(in crate::application) fn expire(ttl: Option<Duration>) -> Self {
+        if ttl == Some(Duration::ZERO) { Self::Remove(Removal::Partial) } else { Self::Expire(ttl) }
+    }
+
     /// The assignment of a score, which is the same however its number is spelled.
     pub(in crate::application) fn score(text: &[u8]) -> Self {
         let score = std::str::from_utf8(text).ok().and_then(|it| it.parse::<f64>().ok());
         // The sum turns -0 into 0.
         let score = score.map(|it| (it + 0.0).to_string());
-        Self::put(Some(score.as_ref().map_or(text, String::as_bytes)), None)
+        let text = score.as_ref().map_or(text, String::as_bytes);
+        Self::put(Some(text), None).of_type(Type::SortedSet, false)
     }
 
     /// An assignment of which only a description is known.
@@ -82,17 +124,43 @@ impl Effect {
     }
 
     fn assign(text: &[u8], hash: Option<u64>, ttl: Option<Duration>) -> Self {
-        Self::Assign { text: shown(text), hash, ttl, needs_value: false }
+        match ttl {
+            Some(Duration::ZERO) => Self::Unknown,
+            _ => Self::Assign { text: shown(text), hash, ttl, needs_value: false, types: STRING },
+        }
     }
 
     /// An increment or a new element. Equal requests must have equal descriptions.
     pub(in crate::application) fn addition(description: &[u8], again: Again) -> Self {
-        Self::Update { text: shown(description), hash: xxh3_64(description), adds: true, again }
+        Self::update(description, Adds::Yes, again)
     }
 
     /// Any other update, such as a pop.
     pub(in crate::application) fn step(description: &[u8], again: Again) -> Self {
-        Self::Update { text: shown(description), hash: xxh3_64(description), adds: false, again }
+        Self::update(description, Adds::No, again)
+    }
+
+    /// A change of a bounded counter, over which a concurrent delete wins.
+    pub(in crate::application) fn bounded(description: &[u8]) -> Self {
+        Self::step(description, Again::Applies).of_type(Type::Bounded, false)
+    }
+
+    pub(in crate::application) fn update(description: &[u8], adds: Adds, again: Again) -> Self {
+        let (text, hash) = (shown(description), xxh3_64(description));
+        Self::Update { text, hash, adds, again, types: STRING }
+    }
+
+    /// Gives it the type of what it writes, which is a key or a field of a map.
+    pub(in crate::application) fn of_type(mut self, of: Type, is_field: bool) -> Self {
+        if let Self::Assign { types, .. } | Self::Update { types, .. } = &mut self {
+            *types = if is_field { (Type::Map, Some(of)) } else { (of, None) };
+        }
+        self
+    }
+
+    /// Whether it is a removal that does not name what it removes.
+    pub(in crate::application) fn removes_some(&self) -> bool {
+        matches!(self, Self::Remove(Removal::Partial | Removal::Popped))
     }
 
     /// Notes that an assignment applies only if there is a value already.

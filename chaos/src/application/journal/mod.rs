@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod client_tests;
 mod clients;
+#[cfg(test)]
+mod command_tests;
 mod effect;
 mod failover;
 mod records;
@@ -13,6 +15,7 @@ mod slot;
 mod tests;
 mod timeline;
 mod truncations;
+mod types;
 mod unread;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +27,7 @@ use tokio::time::Instant;
 
 use self::clients::Clients;
 pub(super) use self::clients::{Contacts, Sight};
-pub(super) use self::effect::{Again, Effect, Note, Removal};
+pub(super) use self::effect::{Adds, Again, Effect, Note, Removal, Type};
 pub(crate) use self::records::Discarded;
 use self::slot::Slot;
 pub(crate) use self::slot::Unrecorded;
@@ -63,6 +66,10 @@ pub(crate) enum Loss {
     LateWrite,
     /// A delete may or may not have removed it.
     UnknownDelete,
+    /// A request whose effect is not known exactly, such as a pop, may have changed the key.
+    UnknownChange,
+    /// A concurrent write of another type may or may not hide it.
+    UnknownType,
     /// An equal request may be its retry, or another client's.
     UnknownRetry,
     /// Its retry may or may not have changed the key again.
@@ -116,6 +123,8 @@ pub(super) struct Sender {
 struct Entry {
     attempt: Attempt,
     effect: Effect,
+    /// Orders the writes of one request.
+    number: u64,
 }
 
 /// The time in which connections could not be decoded.
@@ -140,6 +149,7 @@ pub(crate) struct Journal {
     blindness: Blindness,
     /// When the first write began for which there was no room.
     full_at: Option<Instant>,
+    recorded: u64,
     bytes: usize,
 }
 
@@ -210,12 +220,18 @@ impl Journal {
             None => &mut self.anywhere,
         };
         let at = entries.partition_point(|it| it.attempt.began <= attempt.began);
-        entries.insert(at, Entry { attempt, effect });
+        self.recorded += 1;
+        entries.insert(at, Entry { attempt, effect, number: self.recorded });
     }
 
     /// When a table last may have been emptied, which loses the records of its conflicts too.
     pub(crate) fn last_truncation(&self, table: &str) -> Option<Instant> {
         self.truncations.last(table)
+    }
+
+    /// Whether the process of a write had read its key.
+    pub(super) fn follows_read(&self, row: &Row, write: &Attempt) -> bool {
+        self.clients.reads_before(row, write).any(|(it, _)| it.process == write.sender.process)
     }
 
     /// When a node last answered a write.
@@ -250,6 +266,7 @@ impl Journal {
         let rows = self.rows_of(table.table);
         rows.filter_map(move |(row, own)| Slot::new(self, row, own, table, timeline))
             .flat_map(|slot| slot.damage())
+            .chain(types::hidden(self, table, timeline))
     }
 
     /// The most serious repeated update of each key.
@@ -285,6 +302,15 @@ impl Journal {
 
     fn rows_of(&self, table: &str) -> impl Iterator<Item = (&Row, &Vec<Entry>)> {
         self.rows.range(Row::new(table, &[])..).take_while(move |(row, _)| row.table == table)
+    }
+
+    /// The most that can be said about two writes, given the requests that the journal lacks.
+    fn unless_blind(&self, pair @ [a, b]: [&Entry; 2], timeline: &Timeline<'_>) -> Loss {
+        let began = a.attempt.began.min(b.attempt.began);
+        match self.is_blind_between(began, Some(timeline.meet(pair))) {
+            true => Loss::UnknownWrites,
+            false => Loss::Certain,
+        }
     }
 
     /// Whether `later` certainly ran on a replica that had `earlier`.
@@ -332,6 +358,10 @@ impl Sender {
 }
 
 impl Entry {
+    fn order(&self) -> (Instant, u64) {
+        (self.attempt.began, self.number)
+    }
+
     fn process(&self) -> Option<u32> {
         self.attempt.sender.process
     }
@@ -358,11 +388,26 @@ impl Entry {
     /// Whether it may take the place of an earlier value.
     fn replaces(&self) -> bool {
         matches!(self.effect, Effect::Assign { .. } | Effect::Remove(_) | Effect::Unknown)
+            && !self.effect.removes_some()
+    }
+
+    /// Whether it may take the place of an earlier value, or of a part of it.
+    fn may_replace(&self) -> bool {
+        self.replaces() || matches!(self.effect, Effect::Remove(Removal::Partial))
     }
 
     /// Whether it leaves something that a delete should remove.
     fn adds(&self) -> bool {
-        matches!(self.effect, Effect::Assign { .. } | Effect::Update { adds: true, .. })
+        match self.effect {
+            Effect::Update { adds, .. } => adds != Adds::No,
+            _ => matches!(self.effect, Effect::Assign { .. }),
+        }
+    }
+
+    /// The most that can be said about damage that depends on what it added or removed.
+    fn certainty(&self) -> Loss {
+        let may_add = matches!(self.effect, Effect::Update { adds: Adds::Maybe, .. });
+        if may_add || self.effect.removes_some() { Loss::UnknownChange } else { Loss::Certain }
     }
 
     fn found(&self, fate: &str, timeline: &Timeline<'_>) -> FoundWrite {

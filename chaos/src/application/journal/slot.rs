@@ -12,16 +12,16 @@ use tokio::time::Instant;
 
 use super::clients::Reader;
 use super::failover::Failovers;
-use super::{Damage, Effect, Entry, Journal, Key, Loss, Removal, Row, Sight, Suspect, Timeline};
-use crate::history::FindingKind;
+use super::{
+    Adds, Damage, Effect, Entry, Journal, Key, Loss, Removal, Row, Sight, Suspect, Timeline,
+};
+use crate::history::{FindingKind, LATE_WRITE};
 
 /// What the first of two concurrent writes does to the second, if it wins.
 type Harm<'a> = &'a dyn Fn(&Entry, &Entry) -> Loss;
 
 const LOST_UPDATE: &str = "both clients read the key and then wrote the same value, so one of \
     the two updates was lost";
-const LATE_WRITE: &str = "a write that its client had already retried arrived late, and replaced \
-    that client's newer write";
 const MISSED_WRITE: &str = "the delete had not seen an earlier write, which brought the key back";
 const BUILT_ON_DELETED: &str = "a later write built on the value that had already been deleted";
 
@@ -55,6 +55,8 @@ pub(super) struct Slot<'a> {
     entries: Vec<&'a Entry>,
     /// The positions of each datacenter's acknowledged writes that replace the value.
     sides: BTreeMap<DcId, Vec<usize>>,
+    /// The removals that may or may not have taken any one write.
+    unsure: Vec<&'a Entry>,
     /// Whether the table discarded a write of the key. `None` if its records may lack one.
     has_discarded: Option<bool>,
 }
@@ -71,7 +73,7 @@ fn sides(entries: &[&Entry], timeline: &Timeline<'_>) -> BTreeMap<DcId, Vec<usiz
 
 impl Unrecorded<'_> {
     /// The deadline that a write gives its key.
-    fn deadline(&self, write: &Entry) -> Option<Instant> {
+    pub(super) fn deadline(&self, write: &Entry) -> Option<Instant> {
         let ttl = match write.effect {
             Effect::Assign { ttl, .. } => ttl.or(self.default_ttl),
             Effect::Expire(ttl) => ttl,
@@ -108,18 +110,23 @@ impl<'a> Slot<'a> {
         let (all, first) = (own.iter().chain(whole.iter().filter(ends_fields)), own.first()?);
         let may_conflict = |it: &Entry| {
             timeline.dc(it) != timeline.dc(first)
-                || it.replaces() && timeline.lands_by(it).is_some()
+                || it.may_replace() && timeline.lands_by(it).is_some()
         };
         all.clone().any(may_conflict).then_some(())?;
         let mut entries = Vec::from_iter(all);
-        entries.sort_by_key(|it| it.attempt.began);
+        entries.sort_by_key(|it| it.order());
         // A table's default TTL does not apply to fields.
         table.default_ttl = table.default_ttl.filter(|_| !table.is_typed || row.sort_key.is_none());
         let is_recorded = !table.lacks_records(&entries) && !table.is_early(entries[0]);
         let has_discarded =
             is_recorded.then(|| table.recorded.contains(&(row.key.clone(), row.sort_key.clone())));
         let sides = sides(&entries, timeline);
-        Some(Self { journal, timeline, table, row, whole, entries, sides, has_discarded })
+        let is_unsure = |it: &&Entry| {
+            it.effect.removes_some()
+                || matches!(it.effect, Effect::Remove(_)) && !it.is_acknowledged()
+        };
+        let unsure = entries.iter().copied().filter(is_unsure).collect();
+        Some(Self { journal, timeline, table, row, whole, entries, sides, unsure, has_discarded })
     }
 
     /// The most serious lost write, and the most serious undone delete.
@@ -130,30 +137,24 @@ impl<'a> Slot<'a> {
                 (lost, winner) = (winner, lost);
             }
             let writes = [winner.found("won", timeline), lost.found("discarded", timeline)];
-            let loss = loss.min(self.unless_blind([lost, winner]));
+            let loss = loss.min(self.journal.unless_blind([lost, winner], timeline));
             Damage::new(self.row, FindingKind::DiscardedWrites, loss, reason, writes)
         });
         let undone = self.undone_delete().map(|((loss, delete, write), reason)| {
             let writes = [write.found("survived", timeline), delete.found("undone", timeline)];
-            let loss = loss.min(self.unless_blind([delete, write]));
+            let loss = loss.min(self.journal.unless_blind([delete, write], timeline));
             Damage::new(self.row, FindingKind::UndoneDeletes, loss, reason, writes)
         });
         lost.into_iter().chain(undone)
     }
 
-    /// The most that can be said about two writes, given the requests that the journal lacks.
-    fn unless_blind(&self, pair @ [a, b]: [&Entry; 2]) -> Loss {
-        let began = a.attempt.began.min(b.attempt.began);
-        match self.journal.is_blind_between(began, Some(self.meet(pair))) {
-            true => Loss::UnknownWrites,
+    /// The most that can be said about a write that a pop or the like may have removed by then.
+    fn unless_removed(&self, write: &Entry, by: Instant) -> Loss {
+        let earlier = &self.unsure[..self.unsure.partition_point(|it| it.attempt.began < by)];
+        match earlier.iter().rev().any(|it| self.timeline.may_follow(it, write)) {
+            true => Loss::UnknownChange,
             false => Loss::Certain,
         }
-    }
-
-    /// The earliest time at which the datacenters of two writes can both have had both.
-    fn meet(&self, [a, b]: [&Entry; 2]) -> Instant {
-        let reaches = |a: &Entry, b| self.timeline.opens(a, self.timeline.dc(b));
-        reaches(a, b).max(reaches(b, a)).max(a.attempt.ended).max(b.attempt.ended)
     }
 
     fn lost_write(&self) -> Option<(Suspect<'a>, &'static str)> {
@@ -198,7 +199,12 @@ impl<'a> Slot<'a> {
             // The records cover the writes that follow the early ones and their rivals.
             entries.retain(|it| table.is_early(it) || !journal.has_seen(it, last, timeline));
         }
-        Some(Self { sides: sides(&entries, timeline), entries, ..*self })
+        Some(Self {
+            sides: sides(&entries, timeline),
+            entries,
+            unsure: self.unsure.clone(),
+            ..*self
+        })
     }
 
     /// The most serious loss of a write to one with another value.
@@ -219,7 +225,11 @@ impl<'a> Slot<'a> {
                     if loss <= worst.map_or(Loss::Harmless, |it| it.0) {
                         continue;
                     }
-                    let loss = loss.min(failovers.judge_loss(self.row, &self.entries, at));
+                    let meet = self.timeline.meet([self.entries[at], winner]);
+                    let loss = loss
+                        .min(self.unless_removed(self.entries[at], meet))
+                        .min(self.unless_removed(winner, meet))
+                        .min(failovers.judge_loss(self.row, &self.entries, at));
                     if loss == Loss::Certain {
                         return Some((loss, self.entries[at], winner));
                     } else if loss > worst.map_or(Loss::Harmless, |it| it.0) {
@@ -368,14 +378,14 @@ impl<'a> Slot<'a> {
 
     fn undone_by(&self, at: usize) -> Option<Suspect<'a>> {
         let (Self { journal, timeline, entries, table, .. }, late) = (self, self.entries[at]);
-        let until = late.replaces().then(|| timeline.lands_by(late))??;
+        let until = late.may_replace().then(|| timeline.lands_by(late))??;
         let later = &entries[at + 1..];
         let meanwhile = later[..later.partition_point(|it| it.attempt.began < until)].iter();
         let meanwhile = meanwhile.copied().filter(|it| {
             // The replies of one node do not tell which request it ran first.
             let has_overtaken =
                 it.attempt.node != late.attempt.node && it.attempt.ended < late.attempt.ended;
-            it.is_acknowledged() && it.replaces() && (has_overtaken || !late.is_acknowledged())
+            it.is_acknowledged() && it.may_replace() && (has_overtaken || !late.is_acknowledged())
         });
         let lost = meanwhile.clone().next_back().filter(|it| differ(late, it))?;
         if meanwhile.clone().any(|it| it.is_known_as(late, timeline)) {
@@ -402,32 +412,42 @@ impl<'a> Slot<'a> {
         let Self { timeline, entries, sides, .. } = self;
         // By datacenter and by whether they were acknowledged, the additions so far.
         let mut added: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        // By datacenter, the updates that need a value. `sides` has the assignments.
+        let mut extending: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (at, entry) in entries.iter().enumerate().filter(|(_, it)| it.is_acknowledged()) {
+            if matches!(entry.effect, Effect::Update { adds: Adds::Maybe | Adds::ToValue, .. }) {
+                extending.entry(timeline.dc(entry)).or_default().push(at);
+            }
+        }
         let mut worst: Option<(Suspect<'a>, _)> = None;
         for (at, &entry) in entries.iter().enumerate() {
             let dc = timeline.dc(entry);
-            let most = match entry.effect {
+            match entry.effect {
                 _ if entry.adds() => {
                     added.entry((dc, entry.is_acknowledged())).or_default().push(at);
                     continue;
                 }
-                _ if !entry.is_acknowledged() => continue,
-                Effect::Remove(Removal::Range) => Loss::UnknownDelete,
-                Effect::Remove(_) => Loss::Certain,
+                Effect::Remove(Removal::Popped) => continue,
+                // One doubt is enough.
+                Effect::Remove(Removal::Partial) if worst.is_some() => continue,
+                Effect::Remove(_) if entry.is_acknowledged() => {}
                 _ => continue,
-            };
+            }
             // Writes that overlap the delete may be taken in either order.
             let earlier = added.iter().filter(|(it, _)| it.0 != dc).filter_map(|(_, all)| {
                 let write =
                     *all.iter().rfind(|it| entries[**it].attempt.ended <= entry.attempt.began)?;
                 Some((self.outlives(write, at), write, MISSED_WRITE))
             });
-            let later = sides.iter().filter(|(it, _)| **it != dc).filter_map(|(_, side)| {
+            let later = sides.iter().chain(&extending).filter(|(it, _)| **it != dc);
+            let later = later.filter_map(|(_, side)| {
                 let next =
                     side.partition_point(|it| entries[*it].attempt.began < entry.attempt.ended);
                 let write = *side.get(next).filter(|it| entries[**it].adds())?;
                 Some((self.restores(write, at), write, BUILT_ON_DELETED))
             });
             for (loss, write, reason) in earlier.chain(later) {
+                let most = entry.certainty().min(entries[write].certainty());
                 let found = ((loss.min(most), entry, entries[write]), reason);
                 if found.0.0 == Loss::Certain {
                     return Some(found);
@@ -454,8 +474,8 @@ impl<'a> Slot<'a> {
         most.min(self.lasts(write_at, delete_at, false))
     }
 
-    /// Whether the assignment at one position applied, or was computed, only because its datacenter
-    /// lacked an earlier delete. Any other assignment would have created the key anyway.
+    /// Whether the write at one position applied, or was computed, only because its datacenter
+    /// lacked an earlier delete. Any other write would have created the key anyway.
     fn restores(&self, write_at: usize, delete_at: usize) -> Loss {
         let [write, delete] = [write_at, delete_at].map(|it| self.entries[it]);
         let Self { journal, timeline, .. } = self;
@@ -464,7 +484,11 @@ impl<'a> Slot<'a> {
         };
         let basis = match write.effect {
             _ if journal.has_seen(write, delete, timeline) => return Loss::Harmless,
-            Effect::Assign { needs_value: true, .. } => Loss::Certain,
+            Effect::Assign { needs_value: true, .. } | Effect::Update { .. } => Loss::Certain,
+            // An `APPEND` writes the old value again, if there was one.
+            Effect::Assign { hash: None, .. } => {
+                self.follows_read(write, is_stale).max(Loss::UnknownRead)
+            }
             _ => self.follows_read(write, is_stale),
         };
         let most = if timeline.has_missed(write, delete) { basis } else { Loss::UnknownOrder };
@@ -480,10 +504,10 @@ impl<'a> Slot<'a> {
     fn lasts(&self, write_at: usize, delete_at: usize, is_renewed: bool) -> Loss {
         let Self { journal, timeline, entries, table, sides, .. } = self;
         let pair @ [write, delete] = [write_at, delete_at].map(|it| entries[it]);
-        let (meet, side) = (self.meet(pair), &sides[&timeline.dc(delete)]);
+        let (meet, side) = (timeline.meet(pair), sides.get(&timeline.dc(delete)));
         // A further write of the deleting side is judged in its place, if it can replace this one.
         let is_rival = matches!(write.effect, Effect::Assign { .. }) && !table.has_lattice;
-        let next = side.get(side.partition_point(|it| *it <= delete_at));
+        let next = side.and_then(|side| side.get(side.partition_point(|it| *it <= delete_at)));
         if next
             .map(|it| entries[*it])
             .is_some_and(|it| it.attempt.began < meet && (is_rival || !it.adds()))
@@ -510,6 +534,7 @@ impl<'a> Slot<'a> {
         {
             return Loss::Harmless;
         }
+        let loss = loss.min(self.unless_removed(write, meet));
         match journal.truncations.may_be_within(table.table, ordered[0].attempt.began, meet) {
             true => loss.min(Loss::UnknownTruncation),
             false => loss,

@@ -96,6 +96,29 @@ impl<'a> Timeline<'a> {
         opens.map_or(began, |at| began.max(*at))
     }
 
+    /// The earliest time at which the datacenters of two writes can both have had both.
+    pub(super) fn meet(&self, [a, b]: [&Entry; 2]) -> Instant {
+        let reaches = |a: &Entry, b| self.opens(a, self.dc(b));
+        reaches(a, b).max(reaches(b, a)).max(a.attempt.ended).max(b.attempt.ended)
+    }
+
+    /// Whether `later` may have run where `write` was known. It may have begun first, as a blocking
+    /// pop does.
+    pub(super) fn may_follow(&self, later: &Entry, write: &Entry) -> bool {
+        let is_near = self.dc(later) == self.dc(write);
+        let is_of_one_request = later.attempt.began == write.attempt.began;
+        match later.is_acknowledged() {
+            _ if is_near && is_of_one_request => later.number > write.number,
+            true if is_near => write.attempt.began < later.attempt.ended,
+            true => !self.has_missed(later, write),
+            false => self.lands_by(later).is_some_and(|until| {
+                let known =
+                    if is_near { write.attempt.began } else { self.opens(write, self.dc(later)) };
+                known <= until
+            }),
+        }
+    }
+
     /// Whether `write` certainly ran without knowing `other`.
     pub(super) fn has_missed(&self, write: &Entry, other: &Entry) -> bool {
         let source = self.dc(other);

@@ -16,11 +16,15 @@ const HIDING: [(FindingKind, Role, Role); 3] = [
         |it| matches!(it.effect, Effect::Decide | Effect::Unknown),
         |it| matches!(it.effect, Effect::Decide | Effect::Unknown | Effect::Grant),
     ),
-    (FindingKind::DiscardedWrites, |it| matches!(it.effect, Effect::Unknown), Entry::replaces),
+    (
+        FindingKind::DiscardedWrites,
+        |it| matches!(it.effect, Effect::Unknown),
+        |it| it.replaces() || it.adds(),
+    ),
     (
         FindingKind::UndoneDeletes,
         |it| matches!(it.effect, Effect::Unknown),
-        |it| it.replaces() || it.adds(),
+        |it| it.replaces() || it.adds() || it.effect.removes_some(),
     ),
 ];
 
@@ -59,7 +63,7 @@ fn anywhere(journal: &Journal, timeline: &Timeline<'_>) -> Option<Gap> {
     let is_anywhere = |it: &Entry| range.contains(&std::ptr::from_ref(it));
     let (hides, pair) = hidden(journal, all, is_anywhere, timeline)?;
     let text = format!(
-        "the run cannot tell the keys of a script or large request that ran beside another \
+        "the run cannot tell the keys of a script, or of a large or unknown request, that ran beside another \
              datacenter's writes, {pair}; let scripts write only `KEYS[n]`, or {ADVICE}"
     );
     Some(Gap { hides, text })

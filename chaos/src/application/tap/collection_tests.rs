@@ -21,6 +21,7 @@ fn notes(intent: Intent) -> String {
         match effect {
             Effect::Assign { text, .. } => format!("{place}: = {text}"),
             Effect::Update { text, again, .. } => format!("{place}: {text} ({again:?})"),
+            Effect::Remove(it) if effect.removes_some() => format!("{place}: {it:?}"),
             Effect::Remove(_) => format!("{place}: Remove"),
             other => format!("{place}: {other:?}"),
         }
@@ -40,15 +41,23 @@ fn rest_updates_of_collections_are_noted() {
         (
             "sorted-sets/a/t/k",
             r#"{"pop":{"lowest":1}}"#,
-            r#"k: Decide, k: pop {"lowest":1} (Applies)"#,
+            r#"k: Decide, k: pop {"lowest":1} (Applies), k: Partial"#,
         ),
         ("sets/a/t/k", r#"{"add":["m"],"remove":["n"]}"#, r#"k/n: Remove, k/m: add "m" (Nothing)"#),
-        ("sets/a/t/k?ttl=2s", r#"{"add":["m"]}"#, r#"k: Expire(Some(2s)), k/m: add "m" (Nothing)"#),
-        ("sets/a/t/k", r#"{"pop":1}"#, "k: Decide, k: pop 1 (Applies)"),
+        ("sets/a/t/k?ttl=2s", r#"{"add":["m"]}"#, r#"k/m: add "m" (Nothing), k: Expire(Some(2s))"#),
+        ("sets/a/t/k", r#"{"pop":1}"#, "k: Decide, k: pop 1 (Applies), k: Partial"),
         ("counters/a/t/k", r#"{"increment":1}"#, "k: increment 1 (Applies)"),
         ("lists/a/t/k", r#"{"push":{"values":["v"]}}"#, r#"k: push {"values":["v"]} (Applies)"#),
-        ("lists/a/t/k", r#"{"pop":{}}"#, "k: Decide, k: pop {} (Applies)"),
-        ("lists/a/t/k", r#"{"move":{}}"#, "k: Decide, k: move {} (Applies)"),
+        ("lists/a/t/k", r#"{"pop":{}}"#, "k: Decide, k: pop {} (Applies), k: Popped"),
+        (
+            "lists/a/t/k",
+            r#"{"move":{"destination":"j"}}"#,
+            r#"j: move {"destination":"j"} (Nothing), k: Decide, k: move {"destination":"j"} (Applies), k: Popped"#,
+        ),
+        ("lists/a/t/k", r#"{"trim":{}}"#, "k: trim {} (Unknown), k: Partial"),
+        ("flags/a/t/k", r#"{"on":false}"#, "k: Partial"),
+        ("sets/a/t/k", r#"{"a future verb":1}"#, "k: Unknown"),
+        ("import-rows", "{}", "anywhere: Unknown"),
         ("lists/a/t/k", r#"{"set":{"index":0,"value":"v"}}"#, "k: Unknown"),
     ];
     for (path, body, expected) in cases {
@@ -83,20 +92,26 @@ fn grpc_changes_of_collections_are_noted() {
         (step(None, score()), "k/m: = 1.5"),
         (step(Some("f"), score()), "k/f: Unknown"),
         (step(None, Operation::Unscore("m".into())), "k/m: Remove"),
-        (step(None, Operation::ExpireAtMs(0)), "k: Expire(Some(0ns))"),
+        (step(None, Operation::ExpireAtMs(0)), "k: Partial"),
         (step(None, Operation::Persist(true)), "k: Expire(None)"),
         (step(None, Operation::Insert("m".into())), "k/m: add m (Nothing)"),
         (step(None, Operation::Remove("m".into())), "k/m: Remove"),
         (step(Some("f"), Operation::Add(2)), "k/f: increment 2 (Applies)"),
         (only(step(Some("f"), Operation::Set("v".into()))), "k/f: Unknown"),
-        (only(step(None, Operation::Add(1))), "k: Decide"),
+        (only(step(None, Operation::Add(1))), "k: Unknown"),
+        (step(Some("f"), Operation::Remove("m".into())), "k/f: Partial"),
+        (step(None, Operation::Absorb(Default::default())), "k: Unknown"),
     ];
     for (step, expected) in cases {
         assert_eq!(change(|it| it.steps.push(step.clone())), expected, "{step:?}");
     }
-    assert_eq!(change(|it| it.pop = Some(v1::Pop::default())), "k: Decide, k: pop (Applies)");
+    assert_eq!(
+        change(|it| it.pop = Some(v1::Pop::default())),
+        "k: Decide, k: pop (Applies), k: Partial"
+    );
     assert_eq!(change(|it| it.condition = v1::Condition::Absent.into()), "k: Grant");
     assert_eq!(notes(grpc_requests::intent("Kv/Change", None)), "anywhere: Unknown");
+    assert_eq!(notes(grpc_requests::intent("Kv/Future", Some(b""))), "anywhere: Unknown");
 }
 
 #[test]
@@ -104,9 +119,14 @@ fn grpc_commands_of_lists_are_noted() {
     let cases = [
         (List::Push(Default::default()), "k: push  (Applies)"),
         (List::Length(Default::default()), ""),
-        (List::Pop(Default::default()), "k: Decide, k: pop (Applies)"),
-        (List::PopExpected(Default::default()), "k: Decide"),
-        (List::Move(Default::default()), "k: Decide, k: pop (Applies)"),
+        (List::Pop(Default::default()), "k: Decide, k: pop (Applies), k: Popped"),
+        (List::PopExpected(Default::default()), "k: Decide, k: Popped"),
+        (
+            List::Move(Default::default()),
+            ": move from k (Nothing), k: Decide, k: pop (Applies), k: Popped",
+        ),
+        (List::Trim(Default::default()), "k: trim 0 0 (Unknown), k: Partial"),
+        (List::Restore(Default::default()), "k: Unknown"),
         (List::Set(Default::default()), "k: Unknown"),
     ];
     for (operation, expected) in cases {

@@ -9,9 +9,15 @@ use meridian_types::ConsistencyLevel;
 use super::grpc::Shape;
 use super::{Answer, Intent, Scope};
 use crate::application::grants::{Row, State, Ttl, Write, until};
-use crate::application::journal::{Again, Effect, Emptied, Removal};
+use crate::application::journal::{Adds, Again, Effect, Emptied, Removal, Type};
+use crate::application::shown;
 
 const PRESENT: i32 = v1::Condition::Present as i32;
+
+/// The services and methods that write no single key. One that is not listed may write any.
+const WITHOUT_WRITES: &str = "Admin/ Operations/ Discovery/ Links/ Watcher/ KeyTypes/Get Kv/Get \
+    Kv/MultiGet Kv/Scan Kv/ReadKey Kv/Replicas Conditional/GetVersions Items/Read Streams/Range \
+    Indexes/Query BoundedCounters/Get Calls/Open";
 
 /// `request` is `None` if it was compressed or too long to keep.
 pub(super) fn intent(method: &str, request: Option<&[u8]>) -> Intent {
@@ -69,7 +75,7 @@ fn reads(method: &str, request: Option<&[u8]>) -> Option<Vec<Row>> {
     Some(vec![row?])
 }
 
-/// `None` if the request cannot be decoded.
+/// `None` if the request cannot be decoded, or is not modelled.
 fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<()> {
     let consistency = match method {
         "Kv/Put" => put_request(&decode(request)?, None, intent)?,
@@ -117,12 +123,14 @@ fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<(
             request.consistency
         }
         "Batches/Commit" => commit(&decode(request)?, intent),
-        _ => {
-            let changes_any_key = ["ChangeTable", "DropKeyspace", "ResolveConflict"];
-            if changes_any_key.iter().any(|it| method.ends_with(it)) {
-                intent.writes.push(Write::default());
-            }
+        "Operations/ResolveConflict" | "Operations/ImportRows" => return None,
+        "Admin/ChangeTable" | "Operations/DropKeyspace" => {
+            intent.writes.push(Write::default());
             return Some(());
+        }
+        _ => {
+            let covers = |it: &str| it == method || it.ends_with('/') && method.starts_with(it);
+            return WITHOUT_WRITES.split(' ').any(covers).then_some(());
         }
     };
     intent.level = level(consistency);
@@ -162,7 +170,9 @@ fn put_if(request: v1::PutIfRequest, intent: &mut Intent) -> Option<i32> {
     }
     intent.answer = Answer::Applied;
     let consistency = put_request(&put, expects, intent)?;
-    intent.writes.last_mut()?.list_versions(names);
+    let write = intent.writes.last_mut()?;
+    write.list_versions(names);
+    write.mark_update();
     Some(consistency)
 }
 
@@ -172,39 +182,53 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
     for step in &request.steps {
         let place = step.field.as_ref().map_or_else(|| row.clone(), |field| row.item(field));
         let score = |it: &v1::ScoredMember| Effect::score(it.score.to_string().as_bytes());
-        let increment = |by: &dyn Display| {
+        let is_field = step.field.is_some();
+        let increment = |by: &dyn Display, of| {
             Effect::addition(format!("increment {by}").as_bytes(), Again::Applies)
+                .of_type(of, is_field)
         };
-        let member =
-            |name: &[u8]| if step.field.is_some() { place.clone() } else { row.item(name) };
+        let add = |text: &[u8], adds, of| {
+            Effect::update(text, adds, Again::Nothing).of_type(of, is_field)
+        };
+        let member = |name: &[u8]| if is_field { place.clone() } else { row.item(name) };
+        let insert = |it: &[u8], of| (member(it), add(&[b"add ", it].concat(), Adds::Yes, of));
         let (place, effect) = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
-            Some(Operation::ExpireAtMs(at)) => (row.clone(), Effect::Expire(Some(until(*at)))),
+            _ if step.only.is_some() => (place, Effect::Unknown),
+            Some(Operation::ExpireAtMs(at)) => (row.clone(), Effect::expire(Some(until(*at)))),
             Some(Operation::Persist(_)) => (row.clone(), Effect::Expire(None)),
-            Some(Operation::Set(_) | Operation::Score(_)) if step.only.is_some() => {
-                (place, Effect::Unknown)
+            Some(Operation::Set(value)) => {
+                (place, Effect::put(Some(&value[..]), None).of_type(Type::Value, is_field))
             }
-            _ if step.only.is_some() => (place, Effect::Decide),
-            Some(Operation::Set(value)) => (place, Effect::put(Some(&value[..]), None)),
             Some(Operation::Clear(_) | Operation::Delete(_)) => (place, Effect::put(None, None)),
-            Some(Operation::Score(_)) if step.field.is_some() => (place, Effect::Unknown),
-            Some(Operation::Score(it)) => (row.item(&it.member), score(it)),
-            Some(Operation::Unscore(it) | Operation::Remove(it)) if step.field.is_none() => {
+            Some(Operation::Score(it)) if !is_field => (row.item(&it.member), score(it)),
+            Some(Operation::Unscore(it) | Operation::Remove(it)) if !is_field => {
                 (row.item(it), Effect::put(None, None))
             }
-            Some(Operation::Add(by)) => (place, increment(by)),
-            Some(Operation::AddFloat(by)) => (place, increment(by)),
-            Some(Operation::Grow(by)) => (place, increment(by)),
-            Some(Operation::Raise(it)) => (member(&it.member), increment(&it.score)),
-            Some(Operation::Insert(it) | Operation::InsertForGood(it)) => {
-                (member(it), Effect::addition(&[b"add ", &it[..]].concat(), Again::Nothing))
+            Some(Operation::Unscore(_) | Operation::Remove(_) | Operation::Switch(false)) => {
+                (place, Effect::Remove(Removal::Partial))
             }
-            Some(Operation::Assign(value)) => (place, Effect::addition(value, Again::Nothing)),
-            _ => continue,
+            Some(Operation::Switch(true)) => (place, add(b"on", Adds::Yes, Type::Flag)),
+            Some(Operation::Add(by)) => (place, increment(by, Type::Value)),
+            Some(Operation::AddFloat(by)) => (place, increment(by, Type::Value)),
+            Some(Operation::Grow(by)) => (place, increment(by, Type::GrowOnlyCounter)),
+            Some(Operation::Raise(it)) => {
+                (member(&it.member), increment(&it.score, Type::SortedSet))
+            }
+            Some(Operation::Insert(it)) => insert(it, Type::Set),
+            Some(Operation::InsertForGood(it)) => insert(it, Type::GrowOnlySet),
+            Some(Operation::Assign(value)) => (place, add(value, Adds::Yes, Type::Register)),
+            // An item that is already counted writes nothing.
+            Some(Operation::Observe(item)) => (place, add(item, Adds::Maybe, Type::HyperLogLog)),
+            _ => (place, Effect::Unknown),
         };
         intent.notes.push((Some(place), effect));
     }
     if request.pop.is_some() {
-        let effects = [Effect::Decide, Effect::step(b"pop", Again::Applies)];
+        let effects = [
+            Effect::Decide,
+            Effect::step(b"pop", Again::Applies),
+            Effect::Remove(Removal::Partial),
+        ];
         intent.notes.extend(effects.map(|it| (Some(row.clone()), it)));
     }
     if request.condition == PRESENT {
@@ -219,18 +243,38 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
 fn list(request: v1::ListRequest, intent: &mut Intent) -> Option<i32> {
     use v1::list_command::Operation;
     let command = request.command?;
-    let step = |text: &[u8]| Effect::step(text, Again::Applies);
-    let effects = match command.operation? {
-        Operation::Push(it) => {
-            vec![Effect::addition(&[b"push ", &it.values.join(&b' ')[..]].concat(), Again::Applies)]
-        }
-        Operation::Insert(it) => vec![step(&[b"insert ", &it.value[..]].concat())],
-        Operation::Pop(_) | Operation::Move(_) => vec![Effect::Decide, step(b"pop")],
-        Operation::PopExpected(_) => vec![Effect::Decide],
-        Operation::Set(_) => vec![Effect::Unknown],
-        _ => return Some(request.consistency),
-    };
     let row = Row::new(&request.table, &command.key);
+    let add = |verb: &[u8], value: &[u8], adds, again| {
+        Effect::update(&[verb, value].join(&b' '), adds, again).of_type(Type::List, false)
+    };
+    let pop = || {
+        vec![Effect::Decide, Effect::step(b"pop", Again::Applies), Effect::Remove(Removal::Popped)]
+    };
+    // Only the reply tells whether a second run removes more.
+    let trim = |text: String| {
+        vec![Effect::step(text.as_bytes(), Again::Unknown), Effect::Remove(Removal::Partial)]
+    };
+    let mut effects = match command.operation? {
+        Operation::Length(_) | Operation::Range(_) | Operation::Find(_) => {
+            return Some(request.consistency);
+        }
+        Operation::Push(it) => {
+            let adds = if it.only_existing { Adds::Maybe } else { Adds::Yes };
+            vec![add(b"push", &it.values.join(&b' '), adds, Again::Applies)]
+        }
+        Operation::Insert(it) => vec![add(b"insert", &it.value, Adds::Maybe, Again::Applies)],
+        Operation::Pop(_) => pop(),
+        Operation::Move(it) => {
+            let push = add(b"move from", &command.key, Adds::Maybe, Again::Nothing);
+            intent.notes.push((Some(Row::new(&request.table, &it.destination)), push));
+            pop()
+        }
+        Operation::PopExpected(_) => vec![Effect::Decide, Effect::Remove(Removal::Popped)],
+        Operation::Remove(it) => trim(format!("remove {}", shown(&it.value))),
+        Operation::Trim(it) => trim(format!("trim {} {}", it.start, it.stop)),
+        _ => vec![Effect::Unknown],
+    };
+    effects.extend(ttl(command.expiry.as_ref()).given().map(|it| Effect::expire(Some(it))));
     intent.notes.extend(effects.into_iter().map(|it| (Some(row.clone()), it)));
     intent.writes.push(Write::change(row).only_if(None, None, request.write_id.as_deref()));
     Some(request.consistency)
@@ -247,7 +291,7 @@ fn commit(request: &v1::CommitBatchRequest, intent: &mut Intent) -> i32 {
             Some(Action::Put(value)) => intent.writes.push(put(Some(&value[..]))),
             Some(Action::Delete(_)) => intent.writes.push(put(None)),
             Some(Action::Add(amount)) => intent.writes.push(Write::bounded(row, *amount, id)),
-            _ => intent.writes.push(Write::change(row)),
+            _ => intent.writes.push(Write { effect: Some(Effect::Unknown), ..Write::change(row) }),
         }
     }
     intent.answer = Answer::Applied;
@@ -279,7 +323,7 @@ fn item(partition: &Row, write: &v1::ItemWrite, write_id: Option<&[u8]>, intent:
         Some(Action::Delete(_)) => put(None),
         Some(Action::Touch(_)) => Write::touch(row.clone(), ttl.given()),
         Some(_) => {
-            intent.notes.push((Some(partition.clone()), Effect::Remove(Removal::Range)));
+            intent.notes.push((Some(partition.clone()), Effect::Remove(Removal::Partial)));
             Write::default()
         }
     });

@@ -11,6 +11,7 @@ mod resp;
 mod resp_frame;
 mod resp_notes;
 mod rest;
+mod rest_notes;
 mod script;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,9 @@ const MAX_NAME_CHARACTERS: usize = 48;
 
 /// A client that has closed its side of a connection may still be reading replies for this long.
 const HALF_CLOSED_FOR: Duration = Duration::from_secs(1);
+
+/// A client that only has nothing more to send closes its side within this time of its request.
+const HALF_CLOSES_WITHIN: Duration = Duration::from_millis(20);
 
 /// An HTTP/2 stream and a call on it, or the position of a request on its connection.
 type Id = (u32, u64);
@@ -128,6 +132,8 @@ enum Outcome {
     Done,
     /// It succeeded, and tells whether each of the keys that it reads or deletes had a value.
     Found(Vec<bool>),
+    /// It succeeded, and removed these members.
+    Took(Vec<Vec<u8>>),
     /// It was answered, but a condition did not hold.
     Unmet,
     /// It was answered, but some of its writes failed.
@@ -144,6 +150,31 @@ impl Outcome {
 
     fn applied(is_applied: bool) -> Self {
         if is_applied { Self::Done } else { Self::Unmet }
+    }
+
+    /// Whether the key at a position had a value, if the reply tells.
+    fn found(&self, at: usize) -> Option<bool> {
+        if let Self::Found(found) = self { found.get(at).copied() } else { None }
+    }
+
+    /// Adds what the reply tells to the notes of its request.
+    fn settle(&self, notes: &mut Vec<Note>) {
+        for (at, (_, effect)) in notes.iter_mut().enumerate() {
+            if let (Effect::Remove(it @ Removal::IfFound), Some(found)) =
+                (&mut *effect, self.found(at))
+            {
+                *it = if found { Removal::Written } else { Removal::Missed };
+            } else if matches!(self, Self::Broken(_)) {
+                // Its client knows how it ended, so an equal request is a new one.
+                effect.limit_again(Again::Nothing);
+            }
+        }
+        // It stays in doubt, because the client of a pop may want a member that was added again.
+        if let Self::Took(members) = self
+            && let Some((Some(row), removal)) = notes.pop_if(|it| it.1.removes_some())
+        {
+            notes.extend(members.iter().map(|it| (Some(row.item(it)), removal.clone())));
+        }
     }
 
     /// The error whose code `text` contains, or else `otherwise`.
@@ -218,7 +249,9 @@ impl Pending {
             _ => (outcome, Instant::now()),
         };
         let (error, fate) = match outcome {
-            Outcome::Done | Outcome::Found(_) => (None, Some(Fate::Acknowledged)),
+            Outcome::Done | Outcome::Found(_) | Outcome::Took(_) => {
+                (None, Some(Fate::Acknowledged))
+            }
             Outcome::Unmet => (None, None),
             Outcome::Partial => (None, Some(Fate::Open)),
             Outcome::Broken(error) | Outcome::Undecided(error) => (Some(error), Some(Fate::Open)),
@@ -228,19 +261,12 @@ impl Pending {
                 (Some(error), Some(if is_open { Fate::Open } else { Fate::Failed }))
             }
         };
-        let found = if let Outcome::Found(found) = &outcome { &found[..] } else { &[] };
-        for (at, (_, effect)) in notes.iter_mut().enumerate() {
-            if let (Effect::Remove(it @ Removal::IfFound), Some(found)) =
-                (&mut *effect, found.get(at))
-            {
-                *it = if *found { Removal::Written } else { Removal::Missed };
-            } else if matches!(outcome, Outcome::Broken(_)) {
-                // Its client knows how it ended, so an equal request is a new one.
-                effect.limit_again(Again::Nothing);
-            }
-        }
+        outcome.settle(&mut notes);
         let (node, mut log) = (self.node, self.log.lock());
-        log.push(Finished { operation, node, began, ended, error });
+        // The journal still learns from a reply that came too late for its client.
+        let gave_up = self.closed.filter(|at| began + HALF_CLOSES_WITHIN < *at);
+        let error = gave_up.map_or(error, |_| Some(Failure::NO_REPLY.code));
+        log.push(Finished { operation, node, began, ended: gave_up.unwrap_or(ended), error });
         let sender = Sender { process: self.process, level, write_id: None, closed: self.closed };
         let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed), sender };
         if let Some(emptied) = truncates {
@@ -263,7 +289,7 @@ impl Pending {
         }
         if error.is_none() {
             for (at, row) in reads.into_iter().enumerate() {
-                log.journal.read(row, scope.sight(found.get(at) != Some(&false)), attempt);
+                log.journal.read(row, scope.sight(outcome.found(at) != Some(false)), attempt);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
+use std::time::Duration;
 
 use meridian_types::ConsistencyLevel;
 
@@ -30,18 +31,33 @@ const SETS: &str = "SET MERIDIAN.SET SETNX";
 /// Commands that read fields of a hash in a way that is not compared.
 const OTHER_FIELD_READS: &str = "HMGET HGETALL HEXISTS HKEYS HVALS HLEN HSTRLEN HSCAN HRANDFIELD";
 
-/// Commands that change no key. A command that is missing here can only cause a doubt.
-pub(super) const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
+/// Commands that change no key, and whose reply shows whether they found anything.
+const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
     SCAN HGET HMGET HGETALL HEXISTS HLEN SMEMBERS SISMEMBER SCARD LRANGE LLEN ZRANGE ZSCORE \
     MERIDIAN.GET PING ECHO AUTH HELLO CLIENT SCRIPT PUBLISH INFO TIME HKEYS HVALS ZCARD ZCOUNT \
     ZRANGEBYSCORE EVAL_RO EVALSHA_RO";
 
+/// Commands that read several keys.
+const SEVERAL_READS: &str = "MGET SDIFF SINTER SUNION SINTERCARD ZDIFF ZINTER ZUNION ZINTERCARD \
+    PFCOUNT XREAD";
+
+/// The remaining commands that change no key.
+const OTHER_READS: &str = "BITCOUNT BITFIELD_RO BITPOS GETBIT SUBSTR LINDEX LPOS SMISMEMBER \
+    SRANDMEMBER SSCAN SORT_RO TOUCH MEMORY OBJECT MERIDIAN.BGET MERIDIAN.BINFO XINFO XLEN XPENDING \
+    XRANGE XREVRANGE ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGEBYLEX ZRANK ZREVRANGE ZREVRANGEBYLEX \
+    ZREVRANGEBYSCORE ZREVRANK ZSCAN WATCH";
+
+/// Commands whose reply tells whether they wrote, which is not looked up in a transaction.
+const UNSURE_IF_QUEUED: &str = "SMOVE MOVE GETDEL LPUSHX RPUSHX LINSERT";
+
 /// Commands whose keys are not just their first argument.
 pub(super) const SEVERAL_KEYS: &str =
-    "DEL UNLINK MSET MSETNX RENAME RENAMENX COPY EVAL EVALSHA MERIDIAN.FIELD";
+    "DEL UNLINK MSET MSETNX RENAME RENAMENX COPY EVAL EVALSHA MERIDIAN.FIELD MOVE SMOVE";
 
 /// Commands whose first argument is no key.
-const KEYLESS: &str = "SELECT CONSISTENCY AUTH HELLO CLIENT PING ECHO INFO SCRIPT CONFIG COMMAND";
+const KEYLESS: &str = "SELECT CONSISTENCY AUTH HELLO CLIENT PING ECHO INFO SCRIPT CONFIG COMMAND \
+    ASKING CLUSTER DBSIZE DISCARD EXEC LATENCY MERIDIAN.FAULTS MERIDIAN.ORDER MULTI PUBSUB \
+    RANDOMKEY READONLY READWRITE ROLE SESSION SLOWLOG UNWATCH WAIT WAITAOF";
 
 /// Commands after which replies no longer match commands one to one.
 const STREAMING: &str = "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE MONITOR";
@@ -68,8 +84,10 @@ enum Reply {
     Siblings,
     /// How many of so many keys a delete found.
     Deleted(usize),
-    /// The write applied unless the reply is null or 0.
+    /// The write applied unless the reply is null, empty, 0 or -1.
     Applied,
+    /// The members that a pop took, each in so many parts.
+    Members(usize),
     /// The write applied if the reply, which is the old value, is null.
     OldValue,
     /// An error does not undo the earlier writes.
@@ -115,6 +133,17 @@ pub(super) fn is_one_of(list: &str, command: &str) -> bool {
     list.split(' ').any(|it| it == command)
 }
 
+/// Whether a command is known to leave all keys as they are.
+pub(super) fn changes_nothing(command: &str) -> bool {
+    let lists = [READS, OTHER_FIELD_READS, SEVERAL_READS, OTHER_READS, KEYLESS, WHILE_STREAMING];
+    lists.iter().any(|list| is_one_of(list, command))
+}
+
+/// The table that `SELECT` or `MOVE` names.
+pub(super) fn database(name: &[u8]) -> String {
+    number(name).map_or_else(|| String::from_utf8_lossy(name).into(), |it| format!("redis.db{it}"))
+}
+
 impl Connection {
     fn row(&self, key: &[u8]) -> Row {
         Row::new(&self.table, key)
@@ -129,15 +158,13 @@ impl Connection {
         let is_set = is_one_of(SETS, command);
         let is_conditional = command.ends_with("NX") || is_set && (has("NX") || has("XX"));
         let is_unknown = match frame.is_cut {
-            true => {
-                is_set
-                    || is_conditional
-                    || is_one_of("SETEX PSETEX GETSET MSET HSET HMSET ZADD", command)
-            }
+            true => !resp_notes::only_adds(command),
             // The reply to `EXEC` is not searched for the result of each command.
-            false => is_conditional && self.queued.is_some(),
+            false => {
+                self.queued.is_some() && (is_conditional || is_one_of(UNSURE_IF_QUEUED, command))
+            }
         };
-        let mut notes = match (command, arguments) {
+        let notes = match (command, arguments) {
             ("EXEC", _) => return self.transaction_notes(),
             ("SCRIPT", [verb, source]) if verb.eq_ignore_ascii_case(b"LOAD") => {
                 pending.log.lock().scripts.load(source);
@@ -146,14 +173,16 @@ impl Connection {
             ("EVAL" | "EVALSHA", _) => {
                 resp_notes::script(table, command, arguments, &mut pending.log.lock().scripts)
             }
+            _ if changes_nothing(command) => return Vec::new(),
             _ if is_unknown => resp_notes::unknown(table, command, arguments, frame.is_cut),
             (_, [key, ..]) if is_set && has("GET") && !has("NX") => {
                 vec![(Some(self.row(key)), Effect::Decide)]
             }
+            _ if is_set || command == "MSETNX" => Vec::new(),
             _ => resp_notes::notes(table, command, arguments),
         };
-        notes.extend(resp_notes::updates(table, command, arguments));
-        notes
+        // What a command removes may be what it has just added.
+        resp_notes::updates(table, command, arguments).into_iter().chain(notes).collect()
     }
 
     /// Keeps the notes of a command in a transaction for its `EXEC`, and returns any others.
@@ -174,8 +203,8 @@ impl Connection {
                 fields.iter().map(|field| self.row(key).item(field)).collect()
             }
             _ => {
-                let keys =
-                    if command == "MGET" || command.starts_with("EVAL") { MAX_KEYS } else { 1 };
+                let has_several = is_one_of(SEVERAL_READS, command) || command.starts_with("EVAL");
+                let keys = if has_several { MAX_KEYS } else { 1 };
                 arguments.iter().take(keys).map(|key| self.row(key)).collect()
             }
         }
@@ -209,13 +238,7 @@ impl Connection {
             self.note_read(&self.row(key), None);
         }
         match (command, arguments) {
-            ("SELECT", [table]) => {
-                let table = match number(table) {
-                    Some(number) => format!("redis.db{number}"),
-                    None => String::from_utf8_lossy(table).into_owned(),
-                };
-                return (Vec::new(), self.assume(table, self.level));
-            }
+            ("SELECT", [table]) => return (Vec::new(), self.assume(database(table), self.level)),
             ("WATCH", keys) => {
                 for key in keys.iter().take(MAX_KEYS.saturating_sub(self.watched.len())) {
                     self.watched.entry(self.row(key)).or_default();
@@ -248,11 +271,17 @@ impl Connection {
             ("MGET" | "HMGET", _) => return (Vec::new(), Reply::EachValue),
             ("MERIDIAN.GET", _) => return (Vec::new(), Reply::Siblings),
             _ if is_one_of(READS, command) => return (Vec::new(), Reply::Contents),
+            _ if changes_nothing(command) => {}
             _ => {
-                let (writes, reply) = self.writes(command, frame, notes);
+                let (mut writes, reply) = self.writes(command, frame, notes);
                 match &mut self.queued {
                     None => return (writes, reply),
-                    Some(queued) if queued.len() < MAX_KEYS => queued.extend(writes),
+                    Some(queued) if queued.len() < MAX_KEYS => {
+                        // The journal needs the effects in the order of the commands.
+                        let note = |it: &mut Write| Some((it.row.clone(), it.effect.take()?));
+                        self.queued_notes.extend(writes.iter_mut().filter_map(note));
+                        queued.extend(writes);
+                    }
                     Some(queued) => *queued = vec![Write::unread()],
                 }
             }
@@ -325,6 +354,8 @@ impl Connection {
         let reply = match command {
             "EVAL" | "EVALSHA" => Reply::Script,
             "GETEX" => Reply::Contents,
+            "SPOP" => Reply::Members(1),
+            "ZPOPMIN" | "ZPOPMAX" => Reply::Members(2),
             _ if matches!(notes, [(_, Effect::Remove(Removal::IfFound)), ..]) => {
                 Reply::Deleted(notes.len())
             }
@@ -365,7 +396,13 @@ impl Connection {
             Some(_) if if_absent || find("XX").is_some() => Vec::new(),
             Some(_) => self.reads_of(&row.key),
         };
-        let mut write = Write::put(row, Some(value), ttl);
+        let mut write = match ttl {
+            Ttl::After(Duration::ZERO) => Write {
+                effect: Some(Effect::Remove(Removal::IfFound)),
+                ..Write::put(row, None, ttl)
+            },
+            _ => Write::put(row, Some(value), ttl),
+        };
         if self.queued.is_some() && (if_absent || find("XX").is_some()) {
             write.effect = None;
         } else if find("XX").is_some() {
@@ -427,8 +464,12 @@ impl Connection {
                 Some(count) if count == *keys as u64 => Outcome::Found(vec![true; *keys]),
                 _ => Outcome::Done,
             },
-            Reply::Applied => {
-                Outcome::applied(!is_null && (frame.kind, first) != (b':', Some(b"0")))
+            Reply::Members(parts) if frame.present.contains(&true) && !frame.is_cut => {
+                Outcome::Took(frame.parts.iter().step_by(*parts).cloned().collect())
+            }
+            Reply::Applied | Reply::Members(_) => {
+                let says_none = matches!((frame.kind, first), (b':', Some(b"0" | b"-1")));
+                Outcome::applied(!is_null && !says_none && !frame.present.is_empty())
             }
             Reply::OldValue => Outcome::applied(is_null),
         }

@@ -1,30 +1,39 @@
 //! What Redis commands assign, remove, update and decide, for the journal.
+//!
+//! A command that is not listed here may do anything to any key.
 
 use std::time::Duration;
 
-use super::resp::is_one_of;
+use super::resp::{SEVERAL_KEYS, changes_nothing, database, is_one_of};
 use super::resp_frame::number;
 use super::script::{Reach, Scripts};
 use crate::application::grants::{Row, until};
-use crate::application::journal::{Again, Effect, Note, Removal};
+use crate::application::journal::{Adds, Again, Effect, Note, Removal, Type};
 
 /// Commands that change nothing if they reply with null or 0.
-pub(super) const REFUSABLE: &str = "LPOP RPOP SPOP LMOVE RPOPLPUSH SMOVE BLPOP BRPOP BLMOVE \
+pub(super) const REFUSABLE: &str = "LPOP RPOP LMOVE RPOPLPUSH SMOVE BLPOP BRPOP BLMOVE \
     BRPOPLPUSH BZPOPMIN BZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP XREADGROUP GETDEL RENAMENX COPY \
-    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST LPUSHX RPUSHX PFADD";
+    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST LPUSHX RPUSHX PFADD MOVE LINSERT XADD";
 
 /// Commands that hand a part of their first key to one client only.
-const TAKING: &str = "LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH SMOVE BLMOVE BRPOPLPUSH \
-    XCLAIM XAUTOCLAIM";
+const TAKING: &str = "LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH BLMOVE BRPOPLPUSH";
+
+/// Commands that remove parts of their key without naming them as members.
+const TRIMMING: &str = "LREM LTRIM XDEL XTRIM ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE";
+
+/// Commands that change their first key in a way that is not modelled.
+const STORING: &str = "ZADD LSET PFMERGE XSETID SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE \
+    ZINTERSTORE ZUNIONSTORE ZRANGESTORE";
+
+/// Commands besides [`ADDING`] that [`updates`] describes in full.
+const MERGING: &str = "HINCRBY HINCRBYFLOAT ZINCRBY SADD PFADD LINSERT MERIDIAN.BINCRBY \
+    MERIDIAN.BDECRBY";
 
 /// Commands that set a deadline, and delete their key if it has passed.
 const EXPIRING: &str = "EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
 
 /// Commands that change a part of a string by writing all of it.
 const REWRITING: &str = "APPEND SETRANGE SETBIT BITFIELD";
-
-/// Commands whose keys may lie beyond the kept part of a long frame.
-const LISTING_KEYS: &str = "MSET MSETNX";
 
 /// Commands that add to their key each time that they run.
 const ADDING: &str = "INCR DECR INCRBY DECRBY INCRBYFLOAT LPUSH RPUSH LPUSHX RPUSHX";
@@ -45,25 +54,59 @@ pub(super) fn may_apply_again(command: &str) -> bool {
     [ADDING, STEPPING, BLOCKING, DEPENDING].iter().any(|list| is_one_of(list, command))
 }
 
+/// Whether the further arguments of a long command make no difference to its notes.
+pub(super) fn only_adds(command: &str) -> bool {
+    is_one_of(ADDING, command) || is_one_of("PFADD XADD", command)
+}
+
+/// The type that a command's assignments and additions have.
+fn type_of(command: &str) -> Type {
+    match command.as_bytes() {
+        b"SADD" | b"SMOVE" => Type::Set,
+        b"PFADD" => Type::HyperLogLog,
+        b"XADD" => Type::Stream,
+        [b'Z', ..] => Type::SortedSet,
+        [b'L' | b'R', ..] | [b'B', b'L' | b'R', ..] => Type::List,
+        _ => Type::Value,
+    }
+}
+
 /// The increments, new elements and pops of a command.
 pub(super) fn updates(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
     use Again::{Applies, Nothing, Unknown};
     let Some((key, rest)) = arguments.split_first() else { return Vec::new() };
     let text = |words: &[Vec<u8>]| described(command, words);
     let has = |word: &str| rest.iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
-    let add = |row, again| vec![(Some(row), Effect::addition(&text(rest), again))];
+    let needs_value =
+        is_one_of("LPUSHX RPUSHX LINSERT", command) || command == "XADD" && has("NOMKSTREAM");
+    let adds = if needs_value { Adds::ToValue } else { Adds::Yes };
+    let addition = |words: &[Vec<u8>], again| {
+        Effect::update(&text(words), adds, again)
+            .of_type(type_of(command), command.starts_with('H'))
+    };
+    let add = |row, again| vec![(Some(row), addition(rest, again))];
     let step =
         |key: &[u8], again| vec![(Some(Row::new(table, key)), Effect::step(&text(rest), again))];
     let row = || Row::new(table, key);
     match (command, rest) {
-        _ if is_one_of(ADDING, command) => add(row(), Applies),
+        _ if is_one_of(ADDING, command) || command == "LINSERT" => add(row(), Applies),
+        ("LMOVE" | "RPOPLPUSH", [to, ..]) => {
+            [step(key, Applies), add(Row::new(table, to), Nothing)].concat()
+        }
+        ("BLMOVE" | "BRPOPLPUSH", [to, ..]) => {
+            [step(key, Unknown), add(Row::new(table, to), Nothing)].concat()
+        }
+        ("SMOVE", [to, member]) if to != key => add(Row::new(table, to).item(member), Nothing),
+        ("MERIDIAN.BINCRBY" | "MERIDIAN.BDECRBY", _) => {
+            vec![(Some(row()), Effect::bounded(&text(rest)))]
+        }
         _ if is_one_of(STEPPING, command) => step(key, Applies),
         _ if is_one_of(BLOCKING, command) => step(key, Unknown),
         ("HINCRBY" | "HINCRBYFLOAT", [name, _]) | ("ZINCRBY", [_, name]) => {
             add(row().item(name), Applies)
         }
         ("SADD", members) => {
-            let note = |it| Effect::addition(&text(std::slice::from_ref(it)), Nothing);
+            let note = |it| addition(std::slice::from_ref(it), Nothing);
             members.iter().map(|it| (Some(row().item(it)), note(it))).collect()
         }
         ("PFADD", _) => add(row(), Nothing),
@@ -82,14 +125,20 @@ pub(super) fn updates(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<
         ("MERIDIAN.FIELD", [verb, hash, ..]) => {
             let verb = String::from_utf8_lossy(verb).to_ascii_uppercase();
             let field = Row::new(table, hash).item(key);
-            match &*verb {
-                "SADD" => add(field, Nothing),
-                _ if may_apply_again(&verb) => add(field, Applies),
-                _ => Vec::new(),
-            }
+            let again = if may_apply_again(&verb) { Applies } else { Nothing };
+            let effect = match adds_to_field(&verb) {
+                true => addition(rest, again).of_type(type_of(&verb), true),
+                false if again == Applies => Effect::step(&text(rest), again),
+                false => return Vec::new(),
+            };
+            vec![(Some(field), effect)]
         }
         _ => Vec::new(),
     }
+}
+
+fn adds_to_field(verb: &str) -> bool {
+    is_one_of(ADDING, verb) || is_one_of(MERGING, verb)
 }
 
 /// Whether a range of indexes is the first or the last so many elements.
@@ -111,11 +160,8 @@ fn described(command: &str, arguments: &[Vec<u8>]) -> Vec<u8> {
 /// The other notes of a command other than `SET` with all of its arguments.
 pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
     let on = |key: &[u8], effect| (Some(Row::new(table, key)), effect);
-    let each = |keys: &[Vec<u8>], effect: Effect| -> Vec<Note> {
-        keys.iter().map(|key| on(key, effect.clone())).collect()
-    };
     let field = |key: &[u8], name: &[u8], value: Option<&[u8]>| {
-        (Some(Row::new(table, key).item(name)), Effect::put(value, None))
+        (Some(Row::new(table, key).item(name)), Effect::put(value, None).of_type(Type::Value, true))
     };
     match (command, arguments) {
         ("SETEX" | "PSETEX", [key, time, value]) => {
@@ -128,7 +174,9 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
         ("GETDEL", [key]) => {
             vec![on(key, Effect::Remove(Removal::Written)), on(key, Effect::Decide)]
         }
-        ("DEL" | "UNLINK", keys) => each(keys, Effect::Remove(Removal::IfFound)),
+        ("DEL" | "UNLINK", keys) => {
+            keys.iter().map(|key| on(key, Effect::Remove(Removal::IfFound))).collect()
+        }
         ("MERIDIAN.DEL", [key, ..]) => vec![on(key, Effect::Remove(Removal::IfFound))],
         (_, [key, time]) if is_one_of(EXPIRING, command) && !is_in_future(command, time) => {
             vec![on(key, Effect::Remove(Removal::IfFound))]
@@ -149,35 +197,73 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
         }
         ("PERSIST", [key]) => vec![on(key, Effect::Expire(None))],
         (_, [key, time, ..]) if is_one_of(EXPIRING, command) => {
-            vec![on(key, Effect::Expire(ttl(command, time).or(Some(Duration::ZERO))))]
+            vec![on(key, Effect::expire(ttl(command, time).or(Some(Duration::ZERO))))]
         }
         ("GETEX", [key, unit, time @ ..]) => {
             let unit = String::from_utf8_lossy(unit).to_ascii_uppercase();
-            vec![on(key, Effect::Expire(time.first().and_then(|time| ttl(&unit, time))))]
+            match time.first().and_then(|time| ttl(&unit, time)) {
+                Some(Duration::ZERO) => vec![on(key, Effect::Remove(Removal::IfFound))],
+                ttl => vec![on(key, Effect::Expire(ttl))],
+            }
         }
+        _ => indirect(table, command, arguments),
+    }
+}
+
+/// Likewise for the commands whose result depends on what their keys hold.
+fn indirect(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
+    let on = |key: &[u8], effect| (Some(Row::new(table, key)), effect);
+    let each = |keys: &[Vec<u8>], effect: Effect| -> Vec<Note> {
+        keys.iter().map(|key| on(key, effect.clone())).collect()
+    };
+    let options = arguments.get(1..).unwrap_or_default();
+    let find = |word: &str| options.iter().position(|it| it.eq_ignore_ascii_case(word.as_bytes()));
+    let after = |word| options.get(find(word)? + 1);
+    let removal = if type_of(command) == Type::List { Removal::Popped } else { Removal::Partial };
+    let pop = |keys| [each(keys, Effect::Decide), each(keys, Effect::Remove(removal))].concat();
+    match (command, arguments) {
+        ("BITFIELD", _) if find("SET").or(find("INCRBY")).is_none() => Vec::new(),
         (_, [key, rest @ ..]) if is_one_of(REWRITING, command) => {
             vec![on(key, Effect::rewrite(&described(command, rest), None))]
         }
-        ("ZADD" | "LSET", [key, ..]) | ("BITOP" | "COPY", [_, key, ..]) => {
-            vec![on(key, Effect::Unknown)]
+        ("SMOVE", [from, to, _]) if from == to => vec![on(from, Effect::Decide)],
+        ("SMOVE", [key, _, member]) => {
+            let removal = (Some(Row::new(table, key).item(member)), Effect::put(None, None));
+            vec![on(key, Effect::Decide), removal]
         }
-        ("ZUNIONSTORE" | "ZINTERSTORE" | "ZDIFFSTORE" | "ZRANGESTORE", [key, ..]) => {
-            vec![on(key, Effect::Unknown)]
+        ("MOVE", [key, to]) => {
+            let copy = (Some(Row::new(&database(to), key)), Effect::Unknown);
+            vec![on(key, Effect::Remove(Removal::Written)), on(key, Effect::Decide), copy]
         }
-        ("MERIDIAN.FIELD", [_, verb, key, ..]) if verb.eq_ignore_ascii_case(b"ZADD") => {
-            vec![on(key, Effect::Unknown)]
+        ("COPY", [_, key, ..]) => {
+            let to = after("DB").map_or_else(|| table.to_owned(), |it| database(it));
+            vec![(Some(Row::new(&to, key)), Effect::Unknown)]
+        }
+        (_, [key, ..]) if is_one_of(STORING, command) => vec![on(key, Effect::Unknown)],
+        ("BITOP" | "XGROUP", [_, rest @ ..]) => each(&rest[..rest.len().min(1)], Effect::Unknown),
+        ("SORT", _) => Vec::from_iter(after("STORE").map(|key| on(key, Effect::Unknown))),
+        ("MERIDIAN.FIELD", [_, verb, key, ..]) => {
+            let verb = String::from_utf8_lossy(verb).to_ascii_uppercase();
+            let is_modelled = changes_nothing(&verb) || adds_to_field(&verb);
+            Vec::from_iter((!is_modelled).then(|| on(key, Effect::Unknown)))
         }
         ("RENAME" | "RENAMENX", keys) => each(keys, Effect::Unknown),
-        (_, [key, ..]) if is_one_of(TAKING, command) => vec![on(key, Effect::Decide)],
-        ("BLPOP" | "BRPOP" | "BZPOPMIN" | "BZPOPMAX", [keys @ .., _]) => each(keys, Effect::Decide),
-        ("LMPOP" | "ZMPOP", keys) | ("BLMPOP" | "BZMPOP", [_, keys @ ..]) => {
-            each(counted(keys), Effect::Decide)
+        ("XCLAIM" | "XAUTOCLAIM", [key, ..]) => vec![on(key, Effect::Decide)],
+        ("XADD", _) if find("MAXLEN").or(find("MINID")).is_none() => Vec::new(),
+        (_, [key, ..]) if is_one_of(TRIMMING, command) || command == "XADD" => {
+            vec![on(key, Effect::Remove(Removal::Partial))]
         }
+        (_, [_, ..]) if is_one_of(TAKING, command) => pop(&arguments[..1]),
+        ("BLPOP" | "BRPOP" | "BZPOPMIN" | "BZPOPMAX", [keys @ .., _]) => pop(keys),
+        ("LMPOP" | "ZMPOP", keys) | ("BLMPOP" | "BZMPOP", [_, keys @ ..]) => pop(counted(keys)),
         ("XREADGROUP", _) => {
             let streams = arguments.rsplit(|it| it.eq_ignore_ascii_case(b"STREAMS")).next();
             each(streams.map_or(&[][..], |it| &it[..it.len() / 2]), Effect::Decide)
         }
-        _ => Vec::new(),
+        _ if is_one_of(ADDING, command) || is_one_of(MERGING, command) => Vec::new(),
+        // Acknowledgements merge, and the journal follows truncations separately.
+        ("GETEX" | "XACK" | "FLUSHDB" | "FLUSHALL", _) => Vec::new(),
+        _ => vec![(None, Effect::Unknown)],
     }
 }
 
@@ -188,8 +274,13 @@ pub(super) fn unknown(
     arguments: &[Vec<u8>],
     is_cut: bool,
 ) -> Vec<Note> {
-    let step = if command == "MSETNX" { 2 } else { usize::MAX };
-    match is_cut && (arguments.is_empty() || is_one_of(LISTING_KEYS, command)) {
+    let has_several = is_one_of(SEVERAL_KEYS, command);
+    let step = match command {
+        "MSETNX" => 2,
+        _ if has_several => 1,
+        _ => usize::MAX,
+    };
+    match command == "MOVE" || is_cut && (arguments.is_empty() || has_several) {
         true => vec![(None, Effect::Unknown)],
         false => {
             let keys = arguments.iter().step_by(step);

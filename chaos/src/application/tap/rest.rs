@@ -8,9 +8,10 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::message::Message;
+use super::rest_notes::Update;
 use super::{Answer, Intent, Outcome, Scope, name};
 use crate::application::grants::{Row, State, Ttl, Write, until};
-use crate::application::journal::{Again, Effect, Emptied, Note, Removal};
+use crate::application::journal::{Effect, Emptied, Note, Removal};
 
 /// The errors that only say that a key has no value, or that a condition did not hold.
 const ANSWERS: [&str; 2] = ["MER-0006", "MER-0007"];
@@ -115,7 +116,7 @@ fn reads(request: &Message, segments: &[&str]) -> Option<Vec<Row>> {
     }
 }
 
-/// `None` if the request cannot be decoded.
+/// `None` if the request cannot be decoded, or is not modelled.
 fn writes(
     request: &Message,
     segments: &[&str],
@@ -165,24 +166,21 @@ fn writes(
             }
             Some(writes)
         }
+        ["dev", "nodes", _, _] | ["import-rows"] | ["conflicts", "resolve"] => None,
         [kind, keyspace, table, key] => {
-            let row = row(keyspace, table, key);
-            match (json(request), parameter(query, "field")) {
-                (Some(body), None) => notes.extend(collection(kind, &row, &body)),
-                _ if ["maps", "sorted-sets", "lists"].contains(&kind) => {
-                    notes.push((Some(row.clone()), Effect::Unknown));
-                }
-                (Some(body), Some(field)) => {
-                    let field = row.item(&Vec::from_iter(percent_decode_str(field)));
-                    let updates = updates(kind, &row, &body).into_iter();
-                    notes.extend(updates.map(|(_, effect)| (Some(field.clone()), effect)));
-                }
-                (None, _) => {}
-            }
-            let touch = query_ttl(query).given().map(|it| Write::touch(row.clone(), Some(it)));
+            let (row, body) = (row(keyspace, table, key), json(request));
+            let field = parameter(query, "field").map(|it| Vec::from_iter(percent_decode_str(it)));
+            let update = Update { kind, row: &row, field: field.as_deref() };
+            let unknown = || vec![(Some(row.clone()), Effect::Unknown)];
+            notes.extend(body.and_then(|it| update.notes(&it)).unwrap_or_else(unknown));
+            let expiry = query_ttl(query).given();
+            notes.extend(expiry.map(|it| (Some(row.clone()), Effect::expire(Some(it)))));
+            let touch =
+                expiry.map(|it| Write { effect: None, ..Write::touch(row.clone(), Some(it)) });
             Some([Write::change(row).only_if(None, None, id)].into_iter().chain(touch).collect())
         }
-        ["tables" | "keyspaces" | "conflicts", _, ..] => Some(vec![Write::default()]),
+        ["tables" | "keyspaces", _, ..] => Some(vec![Write::default()]),
+        // The remaining routes name no key, and administer the cluster.
         _ => Some(Vec::new()),
     }
 }
@@ -212,70 +210,6 @@ fn put(
     let mut put = put.only_if(expects, value, id);
     put.list_versions(tags(request));
     put
-}
-
-/// What an update of a typed key does.
-fn collection(kind: &str, row: &Row, body: &Value) -> Vec<Note> {
-    let mut notes = Vec::new();
-    if !body["pop"].is_null() || !body["move"].is_null() {
-        notes.push((Some(row.clone()), Effect::Decide));
-    } else if kind == "lists" && !body["set"].is_null() {
-        notes.push((Some(row.clone()), Effect::Unknown));
-    }
-    let removed = body["remove"].as_array().into_iter().flatten().filter_map(bytes);
-    notes.extend(removed.map(|name| (Some(row.item(&name)), Effect::put(None, None))));
-    let assigned = match kind {
-        "maps" => &body["set"],
-        "sorted-sets" => &body["add"],
-        _ => &Value::Null,
-    };
-    notes.extend(named(assigned).map(|(name, value)| {
-        let value = bytes(value).unwrap_or_else(|| value.to_string().into_bytes());
-        let effect =
-            if kind == "maps" { Effect::put(Some(&value), None) } else { Effect::score(&value) };
-        (Some(row.item(&name)), effect)
-    }));
-    notes.extend(updates(kind, row, body));
-    notes
-}
-
-/// Its increments, new elements and pops.
-fn updates(kind: &str, row: &Row, body: &Value) -> Vec<Note> {
-    let mut notes = Vec::new();
-    for (verb, value) in body.as_object().into_iter().flatten().filter(|it| !it.1.is_null()) {
-        let text = |value: &Value| format!("{verb} {value}").into_bytes();
-        let add = |row, value: &Value, again| (Some(row), Effect::addition(&text(value), again));
-        match verb.as_str() {
-            "increment" if value.is_object() || value.is_array() => {
-                notes.extend(
-                    named(value).map(|(name, by)| add(row.item(&name), by, Again::Applies)),
-                );
-            }
-            "increment" | "increment_float" | "push" => {
-                notes.push(add(row.clone(), value, Again::Applies))
-            }
-            "add" if ["sets", "grow-only-sets"].contains(&kind) => {
-                let members = value.as_array().into_iter().flatten();
-                notes.extend(
-                    members.filter_map(|it| Some(add(row.item(&bytes(it)?), it, Again::Nothing))),
-                );
-            }
-            "set" if kind == "registers" => notes.push(add(row.clone(), value, Again::Nothing)),
-            "pop" | "move" | "insert" | "amount" => {
-                notes.push((Some(row.clone()), Effect::step(&text(value), Again::Applies)));
-            }
-            _ => {}
-        }
-    }
-    notes
-}
-
-/// The entries of an object, or of a list of names and values.
-fn named(entries: &Value) -> impl Iterator<Item = (Vec<u8>, &Value)> {
-    let named = entries.as_object().into_iter().flatten();
-    let listed = entries.as_array().into_iter().flatten();
-    let listed = listed.filter_map(|it| Some((bytes(&it["name"])?, &it["value"])));
-    named.map(|(name, value)| (name.clone().into_bytes(), value)).chain(listed)
 }
 
 fn precondition(request: &Message) -> Option<State> {
@@ -324,7 +258,7 @@ fn item(
     notes: &mut Vec<Note>,
 ) -> Option<Write> {
     let Some(sort_key) = bytes(&write["sort_key"]) else {
-        notes.push((Some(partition.clone()), Effect::Remove(Removal::Range)));
+        notes.push((Some(partition.clone()), Effect::Remove(Removal::Partial)));
         return Some(Write::default());
     };
     let (row, value) = (partition.item(&sort_key), bytes(&write["put"]));
@@ -343,7 +277,7 @@ fn item(
 }
 
 /// A key or value, which is a string or `{"base64": "..."}`.
-fn bytes(value: &Value) -> Option<Vec<u8>> {
+pub(super) fn bytes(value: &Value) -> Option<Vec<u8>> {
     match value.as_str() {
         Some(text) => Some(text.into()),
         None => STANDARD.decode(value["base64"].as_str()?).ok(),

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::resp::{READS, SEVERAL_KEYS, is_one_of};
+use super::resp::{SEVERAL_KEYS, changes_nothing, is_one_of};
 use super::resp_notes::may_apply_again;
 
 /// The most scripts that are remembered. A further one may write any key.
 const MAX_SCRIPTS: usize = 10_000;
 
 /// Commands that write a second key, besides those of [`SEVERAL_KEYS`].
-const MOVING: &str = "LMOVE RPOPLPUSH SMOVE BITOP LMPOP ZMPOP XREADGROUP SORT";
+const MOVING: &str = "LMOVE RPOPLPUSH BITOP LMPOP ZMPOP XREADGROUP SORT";
 
 /// What a script can write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +68,7 @@ fn call(command: &str, arguments: &[&str], script: &[&str]) -> Reach {
     };
     let command = command.trim_matches(['"', '\'']).to_ascii_uppercase();
     let end = match arguments {
-        _ if is_one_of(READS, &command) => return Reach::Nothing,
+        _ if changes_nothing(&command) => return Reach::Nothing,
         [",", "KEYS", "[", _, "]", end, ..] => end,
         [",", name, end, ..] if is_declared_key(name, script) => end,
         _ => return Reach::AnyKey,

@@ -1,5 +1,6 @@
 //! What a run learned about the user's application: its steps, its requests and its data.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use meridian_types::NodeId;
@@ -208,13 +209,31 @@ impl FindingKind {
                  separate key that says so."
             }
             Self::RepeatedWrites => {
-                "Retry only with the same write id and in the same datacenter, as the SDKs do. The \
+                "Retry only with the same write id and in the same datacenter. The \
                  Redis protocol has no write ids, so turn off your client's retries of such \
                  commands, or add a unique id to a set instead of incrementing a counter."
             }
         }
     }
 }
+
+pub(crate) const LATE_WRITE: &str = "a write that its client had already retried arrived late, and \
+    replaced that client's newer write";
+pub(crate) const OTHER_TYPE: &str = "the two writes have different types, and one hides the other";
+
+/// The reasons of findings against which the remedy of their kind does not help, with their own.
+const REMEDIES: [(&str, &str); 2] = [
+    (
+        LATE_WRITE,
+        "A request that timed out can still arrive. Make a late write fail with a condition on the \
+         key's version or with `WATCH`, or retry it with its write id in the same datacenter \
+         before you write the key again. The Redis protocol has no write ids.",
+    ),
+    (
+        OTHER_TYPE,
+        "Use each key and field with one data type, and assign only numbers to a counter.",
+    ),
+];
 
 /// The keys of one table that have one kind of finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,10 +258,24 @@ impl Findings {
     }
 
     pub(crate) fn add(&mut self, finding: Finding) {
+        // Several searches can find the same key. One that is cut short may be another.
+        if !finding.key.contains('…') && self.examples.iter().any(|it| it.key == finding.key) {
+            return;
+        }
         self.keys += 1;
         if self.examples.len() < Self::MAX_EXAMPLES {
             self.examples.push(finding);
         }
+    }
+
+    /// What to change in the application, for each of the ways in which the damage came about.
+    pub(crate) fn remedy(&self) -> String {
+        let of =
+            |finding: &Finding| REMEDIES.iter().position(|it| finding.reason.starts_with(it.0));
+        let mut found = BTreeSet::from_iter(self.examples.iter().map(of));
+        found.extend(self.examples.is_empty().then_some(None));
+        let text = |at: Option<usize>| at.map_or(self.kind.remedy(), |at| REMEDIES[at].1);
+        Vec::from_iter(found.into_iter().map(text)).join(" ")
     }
 
     /// The kind, the table and the number of keys in one line.
@@ -295,4 +328,19 @@ pub struct Gap {
     pub hides: Vec<FindingKind>,
     /// What was not seen, and why.
     pub text: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_write_has_its_own_remedy() {
+        let mut findings = Findings::new(FindingKind::DiscardedWrites, "a.t");
+        let remedies = [LATE_WRITE, ""].map(|reason| {
+            findings.add(Finding { key: reason.into(), reason: reason.into(), writes: Vec::new() });
+            ["late write", "merge function"].map(|it| findings.remedy().contains(it))
+        });
+        assert_eq!(remedies, [[true, false], [true, true]]);
+    }
 }

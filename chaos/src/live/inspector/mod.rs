@@ -162,7 +162,11 @@ impl<'a> Inspector<'a> {
         self.in_time("wait for the application's writes to replicate", replicated).await;
         let listed = async {
             let node = self.any_node().await?;
-            Ok((node, self.tables(node).await?))
+            let mut tables = Vec::new();
+            for table in self.tables(node).await? {
+                tables.push((policy_and_settings(node, &table).await?.0, table));
+            }
+            Ok((node, tables))
         };
         let Some((node, tables)) = self.in_time("list the tables", listed).await else { return };
         let timeline = self.timeline(start, faults);
@@ -170,9 +174,9 @@ impl<'a> Inspector<'a> {
         if tables.is_empty() && self.log.is_none() {
             self.gap(&LISTED, "no table was created during the run".to_owned());
         }
-        for table in &tables {
+        for (policy, table) in &tables {
             let action = format!("count all conflicts of table {}", table.name);
-            self.in_time(&action, self.examine_table(node, table, &timeline)).await;
+            self.in_time(&action, self.examine_table(node, table, *policy, &timeline)).await;
         }
     }
 
@@ -271,11 +275,19 @@ impl<'a> Inspector<'a> {
     }
 
     /// What the requests show without the tables' records.
-    fn compare_requests(&self, log: &Log, tables: &[TableDef], timeline: &Timeline<'_>) {
-        let table = |name: &str| tables.iter().find(|table| table.name.to_string() == name);
+    fn compare_requests(
+        &self,
+        log: &Log,
+        tables: &[(ConflictPolicy, TableDef)],
+        timeline: &Timeline<'_>,
+    ) {
+        let table = |name: &str| tables.iter().find(|(_, table)| table.name.to_string() == name);
         let default_ttl =
-            |name: &str| table(name)?.options.default_ttl_ms.map(Duration::from_millis);
-        let (doubles, gaps) = log.doubles(timeline, &default_ttl, self.show_sort_key);
+            |name: &str| table(name)?.1.options.default_ttl_ms.map(Duration::from_millis);
+        let has_siblings =
+            |name: &str| table(name).is_some_and(|it| it.0 == ConflictPolicy::Siblings);
+        let (doubles, gaps) =
+            log.doubles(timeline, &default_ttl, &has_siblings, self.show_sort_key);
         self.found.lock().findings.extend(doubles.into_iter().take(MAX_TABLES));
         let mut doubts = Doubts::default();
         log.journal.repeats(timeline).for_each(|damage| self.report(damage, &mut doubts));
@@ -294,9 +306,10 @@ impl<'a> Inspector<'a> {
         &self,
         node: &Client,
         table: &TableDef,
+        policy: ConflictPolicy,
         timeline: &Timeline<'_>,
     ) -> Result<(), ClientError> {
-        let (name, policy) = (table.name.to_string(), policy_and_settings(node, table).await?.0);
+        let name = table.name.to_string();
         let (is_typed, mut doubts) = (policy == ConflictPolicy::Typed, Doubts::default());
         let listed = match is_typed {
             true => BTreeMap::new(),
