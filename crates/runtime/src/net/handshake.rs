@@ -62,10 +62,11 @@ pub(super) fn refusal_by(peer: &PeerState) -> Option<&HandshakeRefusal> {
 pub(crate) fn handshake_findings(links: &dyn Network, topology: &Topology) -> Vec<Finding> {
     let name =
         |id: NodeId| topology.node(id).map_or_else(|| format!("node {id}"), |it| it.name.clone());
-    let mut refusals = BTreeMap::from_iter(links.refusals());
-    refusals.extend(
-        links.states().iter().filter_map(|peer| Some((peer.id, refusal_by(peer)?.clone()))),
-    );
+    let dialed = links.states().into_iter();
+    let dialed = dialed.filter_map(|peer| Some((peer.id, refusal_by(&peer)?.clone())));
+    // A restarted peer dials at once, while this node's last dial may have met its predecessor.
+    let refusals: BTreeMap<_, _> =
+        dialed.chain(links.refusals()).filter(|(_, why)| remedy(why).is_some()).collect();
     let finding = |(node, refusal): (NodeId, HandshakeRefusal)| {
         Some(Finding {
             severity: Severity::Warning,

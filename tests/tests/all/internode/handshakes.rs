@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use meridian_tests::eventually;
 use meridian_tests::release::free_address;
 
 use super::servers::{Deployment, SECRET};
@@ -30,9 +31,10 @@ async fn a_node_with_another_configuration_is_refused_and_doctor_names_the_diffe
     }
     let corrected = deployment.spawn(2, &[edited("about = 'test'", "about = 'reworded'")])?;
     corrected.sees(3).await?;
-    let doctor = first.cli(&["doctor"])?;
-    ensure!(doctor.contains("findings") && !doctor.contains("handshake"), "{doctor}");
-    Ok(())
+    // The node may have heard of `first` from the other peer, before their own handshake.
+    let doctor = || first.cli(&["doctor"]).unwrap_or_default();
+    let is_clear = |it: String| it.contains("findings") && !it.contains("handshake");
+    eventually("the refusal is cleared", async || is_clear(doctor())).await.with_context(doctor)
 }
 
 #[tokio::test(flavor = "multi_thread")]
