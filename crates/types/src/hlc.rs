@@ -62,6 +62,13 @@ impl Hlc {
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
+
+    /// The smallest stamp of a later write. It leaves [`Self::next`] to a tombstone that must
+    /// remove this version and no later one.
+    #[must_use]
+    pub fn later(self) -> Self {
+        self.next().next()
+    }
 }
 
 impl fmt::Display for Hlc {

@@ -24,7 +24,13 @@ struct Race {
     holds: fn(&Value, &Value, &Value) -> bool,
 }
 
-const STRING_RACES: [Race; 4] = [
+const STRING_RACES: [Race; 5] = [
+    Race {
+        before: "SET @ old",
+        rivals: ["PING", "SET @ new"],
+        after: "GET @",
+        holds: |_, _, end| end.text() == Some("new"),
+    },
     Race {
         before: "PING",
         rivals: ["SET @ a NX GET", "SET @ b NX GET"],

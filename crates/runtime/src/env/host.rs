@@ -84,6 +84,11 @@ pub trait Host: Send + Sync + 'static {
     /// Wall-clock time, for timestamps and expiry. It can be wrong and can jump.
     fn wall(&self) -> Millis;
 
+    /// The microseconds by which the wall clock is past `wall`; 0 if it is not, or has no such resolution.
+    fn micros_since(&self, _wall: Millis) -> u64 {
+        0
+    }
+
     /// Monotonic time from an arbitrary origin, for deadlines.
     fn now(&self) -> Millis;
 

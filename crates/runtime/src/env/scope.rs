@@ -58,6 +58,10 @@ impl Host for Scope {
         self.clock.time()
     }
 
+    fn micros_since(&self, wall: Millis) -> u64 {
+        self.clock.host.micros_since(wall)
+    }
+
     fn now(&self) -> Millis {
         self.clock.host.now()
     }

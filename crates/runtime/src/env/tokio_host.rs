@@ -204,6 +204,12 @@ impl Host for TokioHost {
         Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
+    fn micros_since(&self, wall: Millis) -> u64 {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let past = since.saturating_sub(Duration::from_millis(wall.0));
+        u64::try_from(past.as_micros()).unwrap_or(u64::MAX)
+    }
+
     fn now(&self) -> Millis {
         Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }

@@ -160,6 +160,8 @@ impl Node {
         let clock = Arc::new(Clock::new(host));
         let scope = Arc::new(Scope::new(Arc::clone(&clock), metrics.panics().clone()));
         let (store, opened) = open_store(&options, &*scope, fs, metadata)?;
+        let fine = Arc::clone(&scope);
+        store.set_fine_clock(move |wall| fine.micros_since(wall));
         let registers = match store.splits() {
             0 => registers,
             _ => Arc::new(split_registers(&registers, &store)?),

@@ -367,7 +367,7 @@ impl AtomicBatches {
             if let WriteContext::Seen(seen) = context { seen } else { Context::default() };
         let replaced = found.filter(|_| table.def.options.policy == ConflictPolicy::Lww);
         let entries = replaced.iter().flat_map(|(row, _)| row.entries());
-        let floor = entries.map(|entry| entry.stamp.next()).max().unwrap_or_default();
+        let floor = entries.map(|entry| entry.stamp.later()).max().unwrap_or_default();
         let reservers = self.cluster.live_replicas(&row);
         let write = BatchWrite {
             row,

@@ -21,7 +21,7 @@ pub(super) fn successor(stored: Hlc, now: Millis) -> Hlc {
     match now.0.wrapping_sub(stored.0) % PERIOD {
         gap if (1..PERIOD - SKEW_MS).contains(&gap) => Hlc(stored.0.saturating_add(gap)),
         // `stored` is a successor from this millisecond or from a slightly faster clock.
-        _ => stored.next(),
+        _ => stored.later(),
     }
 }
 

@@ -10,6 +10,7 @@
 //! stamp above the mark is the highest, and its row need not be looked at. The stored mark is the
 //! highest of those carried, whatever order batches of several threads end up in.
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
@@ -28,7 +29,11 @@ pub(crate) const MARK_AHEAD_MS: u64 = 1_000;
 /// other replicas still have, after a power cut, are below the mark.
 pub(crate) const MARK_NEAR_MS: u64 = 500;
 
-#[derive(Debug)]
+const TICKS_PER_MICROSECOND: u16 = 64;
+
+/// Tells how many microseconds of wall-clock time have passed since the start of a millisecond.
+pub(crate) type FineClock = Box<dyn Fn(Millis) -> u64 + Send + Sync>;
+
 pub(crate) struct NodeClock {
     /// The highest timestamp given or followed.
     last: AtomicU64,
@@ -37,6 +42,7 @@ pub(crate) struct NodeClock {
     /// The wall clock as last told.
     now: AtomicU64,
     max_ahead_ms: u64,
+    fine: OnceLock<FineClock>,
     /// Requests never take this lock.
     promises: Mutex<Promises>,
 }
@@ -90,7 +96,7 @@ impl NodeClock {
     /// Begins above `mark`.
     pub(crate) fn new(mark: Hlc, max_ahead_ms: u64, now: Millis) -> Self {
         let [last, stored, now] = [mark.0, mark.0, now.0].map(AtomicU64::new);
-        Self { last, stored, now, max_ahead_ms, promises: Mutex::default() }
+        Self { last, stored, now, max_ahead_ms, fine: OnceLock::new(), promises: Mutex::default() }
     }
 
     /// Records the time, and returns the HLC if it is more than `margin_ms` beyond the limit.
@@ -111,13 +117,24 @@ impl NodeClock {
         self.stored.store(Hlc::new(now, 0).0, SeqCst);
     }
 
+    pub(crate) fn set_fine_clock(&self, fine: FineClock) {
+        self.fine.get_or_init(|| fine);
+    }
+
+    /// The time as a stamp. A client can make several writes within a millisecond, on replicas that
+    /// have not yet heard of the earlier ones, so the counting part starts at the microsecond.
+    fn time(&self, now: Millis) -> Hlc {
+        let micros = self.fine.get().map_or(0, |micros_since| micros_since(now));
+        Hlc::new(now, micros.min(999) as u16 * TICKS_PER_MICROSECOND)
+    }
+
     /// The next stamp.
     pub(crate) fn tick(&self, now: Millis) -> (Hlc, HlcBounds) {
         self.now.store(now.0, Relaxed);
-        let stored = Hlc(self.stored.load(SeqCst));
+        let (stored, time) = (Hlc(self.stored.load(SeqCst)), self.time(now));
         loop {
             let last = self.last();
-            let stamp = HlcClock::new(last, self.max_ahead_ms).tick(now);
+            let stamp = time.max(last.later());
             if self.last.compare_exchange_weak(last.0, stamp.0, SeqCst, Relaxed).is_ok() {
                 return (stamp, bounds_of(stamp, stored));
             }

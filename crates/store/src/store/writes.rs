@@ -25,6 +25,13 @@ impl Store {
         self.owners.minter.tick(now)
     }
 
+    /// Gives timestamps a resolution of microseconds. `micros_since` tells how much wall-clock time
+    /// has passed since the start of a millisecond. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_fine_clock(&self, micros_since: impl Fn(Millis) -> u64 + Send + Sync + 'static) {
+        self.owners.minter.hlc().set_fine_clock(Box::new(micros_since));
+    }
+
     /// Resets the HLC to `now` if it is further ahead than other replicas accept, and returns its
     /// previous value. Other nodes must have confirmed `now`.
     ///

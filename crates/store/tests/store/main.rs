@@ -41,6 +41,7 @@ mod streams;
 mod subscriptions;
 mod sweeps;
 mod threads;
+mod timestamps;
 mod typed;
 mod verify;
 mod waits;
