@@ -44,9 +44,10 @@ use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
     AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
     Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
-    LoggedWrites, Offers, PartialContexts, PendingWrites, Planner, Prober, PutContexts,
-    ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps, SerialUpkeep,
-    SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator, WriteCoordinator,
+    LoggedWrites, LongContexts, Offers, PartialContexts, PendingWrites, Planner, Prober,
+    PutContexts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps,
+    SerialUpkeep, SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator,
+    WriteCoordinator,
 };
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
@@ -292,7 +293,9 @@ impl Subsystems {
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
         let partial = build!(PartialContexts { env store replica resolver read_coordinator });
-        let committer = build!(Committer { drain folder partial direct logged led paxos = serial });
+        let long = build!(LongContexts { resolver direct });
+        let committer =
+            build!(Committer { drain folder partial long direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
             serial committer });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });

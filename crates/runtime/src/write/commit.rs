@@ -8,6 +8,7 @@ use meridian_types::{RowKey, VnodeId, WriteId};
 
 use super::drain::Drain;
 use super::folding::Folder;
+use super::long_contexts::LongContexts;
 use super::order::{DirectWrites, LedWrites, LoggedWrites, SerialOps, scope_of};
 use super::partial_contexts::{PartialContexts, is_applied};
 use super::plan::Strategy;
@@ -30,6 +31,7 @@ pub(crate) struct Committer {
     pub(crate) drain: Arc<Drain>,
     pub(crate) folder: Arc<Folder>,
     pub(crate) partial: Arc<PartialContexts>,
+    pub(crate) long: Arc<LongContexts>,
     pub(crate) direct: Arc<DirectWrites>,
     pub(crate) logged: Arc<LoggedWrites>,
     pub(crate) led: Arc<LedWrites>,
@@ -50,7 +52,7 @@ impl Committer {
         {
             reports = Box::pin(self.partial.check(&scope.budget, &writes)).await?;
         }
-        let reply = match task.strategy {
+        let mut reply = match task.strategy {
             Strategy::Quorum(command) => {
                 Reply::Value(self.direct.write(scope, task, command).await?)
             }
@@ -84,6 +86,11 @@ impl Committer {
         };
         if !reports.is_empty() && is_applied(&reply) {
             self.partial.report(reports);
+        }
+        if let Some(token) = LongContexts::of(&mut reply)
+            && let Some(short) = Box::pin(self.long.replace(scope, task, token.clone())).await
+        {
+            *token = short;
         }
         Ok(reply)
     }

@@ -54,6 +54,7 @@ mod drain;
 mod evaluate;
 mod folding;
 mod group;
+mod long_contexts;
 mod order;
 mod partial_contexts;
 mod plan;
@@ -73,6 +74,7 @@ pub(crate) use drain::Drain;
 pub(crate) use evaluate::RowEvaluator;
 pub(crate) use folding::{Folder, Summariser};
 pub(crate) use group::Group;
+pub(crate) use long_contexts::LongContexts;
 pub(crate) use order::{
     BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, IntentCalls, Intents,
     LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers, PendingWrites, Prober,

@@ -114,3 +114,40 @@ fn a_long_context_is_packed_and_stays_exact_on_the_other_side_of_a_partition() {
     failover::heal(&cluster);
     assert_eq!(values(ConsistencyLevel::All), ["ann moved", "bob"]);
 }
+
+#[test]
+fn a_context_stays_bounded_in_a_partition_and_leaves_no_old_value_behind() {
+    let cluster = Cluster::of(3);
+    let (mut ann, mut bob) = (Chain::new(&cities()), Chain::new(&cities()));
+    ann.put(&cluster, "ann before");
+    bob.put(&cluster, "bob before");
+    cluster.world.pass(5_000);
+    cluster.world.island.lock().insert(NodeId(3));
+    (ann.level, bob.level) = (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum);
+    let mut size = 0;
+    for round in 0.. {
+        let before = std::mem::replace(&mut size, ann.put(&cluster, "ann"));
+        assert!(size <= 1_024, "{size} bytes after {round} rounds");
+        if size + 500 < before {
+            break;
+        }
+        // Irregular turns pack badly, so the limit is reached sooner.
+        (0..=meridian_base::random::nth(round) % 3).for_each(|_| _ = bob.put(&cluster, "bob"));
+    }
+    let values = |node, level| {
+        let mut values = cluster.get(node, "key", level);
+        values.sort();
+        values
+    };
+    ann.put(&cluster, "ann after");
+    assert_eq!(values(1, ConsistencyLevel::Quorum), ["ann after", "bob"]);
+
+    (ann.node, ann.level) = (3, ConsistencyLevel::One);
+    ann.put(&cluster, "ann moved");
+    assert!(values(3, ConsistencyLevel::One).iter().any(|it| it == "bob before"));
+    failover::heal(&cluster);
+    cluster.world.pass(120_000);
+    for node in 1..=3 {
+        assert_eq!(values(node, ConsistencyLevel::One), ["ann moved", "bob"], "node {node}");
+    }
+}
