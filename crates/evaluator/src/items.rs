@@ -76,11 +76,20 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         };
         let (limit, max_bytes) = if read.count_only { COUNTED } else { (read.limit, PAGE_BYTES) };
         let mut live = 0;
-        if read.reverse {
+        // The next part is the last one.
+        if !read.reverse {
             parts.reverse();
         }
         let (mut page, mut passed, mut bytes, mut dead) = (ItemOutcome::default(), None, 0, 0);
-        'page: for part in parts {
+        'page: while let Some(mut part) = parts.pop() {
+            if let Some(long) = self.long_item(&part, read) {
+                parts.push(part.within(&SortRange::beyond(long.clone(), read.reverse)));
+                part = part.within(&SortRange::beyond(long.clone(), !read.reverse));
+                parts.push(SortRange::only(long));
+            }
+            if part.is_empty() {
+                continue;
+            }
             let (hidden, subkeys) = (self.deleted.at(&part.start), items::subkeys(policy, &part));
             let omitted = (hidden.clone().into(), DeadRows::ExpiredItems(settings.now));
             let merged = read.function.map(|function| items::merge_id(function, &hidden));
@@ -115,6 +124,17 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         self.charge(Work { examined: live + dead, ..Work::default() });
         self.overlay.budget.charge(live + dead, bytes);
         self.overlay.budget.check().map(|()| page)
+    }
+
+    /// The next item in a wider range that a scan should leave to [`Self::outline_of_only`].
+    fn long_item(&self, range: &SortRange, read: &ItemRead) -> Option<Bytes> {
+        if read.function.is_none() || *range == SortRange::only(range.start.clone()) {
+            return None;
+        }
+        let (key, subkeys) = (&self.access.partition, items::subkeys(self.policy, range));
+        let subkey = self.overlay.snapshot.long_row(key, &subkeys, read.reverse)?;
+        let Position::Item(_, name) = Position::of_encoded(&subkey)? else { return None };
+        Some(subkey.slice_ref(name))
     }
 
     /// The subkey and the outline or row of a range's only item, if a merged value is wanted.

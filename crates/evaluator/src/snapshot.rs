@@ -42,6 +42,12 @@ pub trait Snapshot {
         self.row(key, subkey)
     }
 
+    /// The first of a key's subkeys in a range whose row is known to be long, or in `reverse` the last.
+    #[doc(hidden)]
+    fn long_row(&self, _key: &[u8], _subkeys: &Range<Bytes>, _reverse: bool) -> Option<Bytes> {
+        None
+    }
+
     /// The rows below the head row with the subkey `head.0`, from `range.0` up to but excluding
     /// `range.1`. The scan may omit tombstones, and rows that the mask `head.1` or a field's head
     /// row hides entirely.

@@ -11,7 +11,8 @@ use super::{KeyId, Overlay, encode};
 use crate::{Snapshot, Stop};
 
 impl<S: Snapshot> Overlay<'_, S> {
-    /// As [`Snapshot::outline`]. `None` if the program has used the row, and so may have changed it.
+    /// As [`Snapshot::outline`]. It lists what the program has [added](Self::append). `None` if the
+    /// program has used the row in another way, and so may have changed it.
     pub(crate) fn outline(
         &self,
         (key, subkey): (KeyId, &Subkey),
@@ -19,7 +20,16 @@ impl<S: Snapshot> Overlay<'_, S> {
     ) -> Result<Option<Row>, Stop> {
         let state = &self.keys[key];
         let read = || self.snapshot.outline(&state.located, &encode(subkey), merged);
-        state.rows.find(subkey).is_none().then(read).transpose().map_err(Stop::Aborted)
+        let Some(cached) = state.rows.find(subkey).map(|id| &state.rows[id]) else {
+            return read().map(Some).map_err(Stop::Aborted);
+        };
+        if cached.residency != Residency::Unread {
+            return Ok(None);
+        }
+        let stored = read().map_err(Stop::Aborted)?;
+        let added = cached.pending.iter().flat_map(|it| it.row.entries());
+        let listed = stored.entries().iter().chain(added).cloned();
+        Ok(stored.summary().map(|summary| Row::outline(summary.clone(), listed)))
     }
 
     /// Measures a row by its outline. A row that has none is loaded instead.
@@ -38,10 +48,14 @@ impl<S: Snapshot> Overlay<'_, S> {
         (key, subkey): (KeyId, &Subkey),
         entry: (Option<Bytes>, Option<Millis>),
     ) -> Result<(), Stop> {
-        debug_assert!(self.keys[key].rows.find(subkey).is_none(), "the row must be unused");
-        let id = self.admit(key, (subkey.clone(), encode(subkey)), None, Row::default());
+        let used = self.keys[key].rows.find(subkey);
+        debug_assert!(used.is_none_or(|id| self.keys[key].rows[id].residency == Residency::Unread));
+        let name = || (subkey.clone(), encode(subkey));
+        let id = used.unwrap_or_else(|| self.admit(key, name(), None, Row::default()));
+        // The write must not load the row.
+        self.keys[key].rows[id].residency = Residency::Resident;
         let written = self.write_entry((key, subkey), entry, Some(Context::default()));
         self.keys[key].rows[id].residency = Residency::Unread;
-        written
+        written.map(|()| self.group.note_unread())
     }
 }

@@ -30,7 +30,7 @@ pub(super) enum Residency {
     Loaded,
     /// Transient, with empty values in place of the stored ones.
     Unloaded,
-    /// Transient, and without any stored entry: the program has only [added](Overlay::append) one.
+    /// Transient, and without any stored entry: the program has only [added](Overlay::append) some.
     Unread,
 }
 

@@ -52,6 +52,8 @@ struct Undo {
     position: usize,
     overwritten: Option<Box<Delta>>,
     row: Option<Box<PendingRow>>,
+    /// Whether `row` has only the program's additions.
+    was_unread: bool,
     bytes: usize,
 }
 
@@ -64,6 +66,11 @@ impl Group {
     /// The number of deltas.
     pub(super) const fn len(&self) -> usize {
         self.deltas.len()
+    }
+
+    /// Notes that the last write has added to a row without reading it.
+    pub(super) fn note_unread(&mut self) {
+        self.undo.last_mut().into_iter().for_each(|undo| undo.was_unread = true);
     }
 
     /// Brings [`Self::clock`] up to date.
@@ -288,7 +295,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             }
         };
         let bytes = std::mem::replace(&mut group.bytes, bytes);
-        group.undo.push(Undo { position, overwritten, row, bytes });
+        group.undo.push(Undo { position, overwritten, row, was_unread: false, bytes });
         Ok(())
     }
 
@@ -351,12 +358,16 @@ impl<S: Snapshot> Overlay<'_, S> {
     fn roll_back(&mut self) -> Result<(), Stop> {
         self.last_shown = None;
         let group = &mut self.group;
-        while let Some(Undo { position, overwritten, row, bytes }) = group.undo.pop() {
+        while let Some(Undo { position, overwritten, row, was_unread, bytes }) = group.undo.pop() {
             let pending = &mut group.deltas[position];
             let state = &mut self.keys[pending.key];
-            state.rows[pending.row].pending = row;
+            let cached = &mut state.rows[pending.row];
+            cached.pending = row;
+            if was_unread {
+                (cached.stored, cached.residency) = (Row::default(), Residency::Unread);
+            }
             // The restored version of a transient row lacks its stored values.
-            state.rows[pending.row].unload();
+            cached.unload();
             state.memo = Memo::default();
             if pending.row == RowId::HEAD {
                 state.decode_head()?;

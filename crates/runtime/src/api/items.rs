@@ -60,8 +60,7 @@ impl Items {
     ) -> Result<DataReply, RequestError> {
         let (table, mut read) = (self.cluster.known_table(&call.table)?, read_of(request));
         let (partition, is_range) = (read.partition.clone(), read.range.equals.is_none());
-        let is_named = !read.count_only && read.named().next().is_some();
-        read.function = self.rows.outline_function(&table).filter(|_| is_named);
+        read.function = self.rows.outline_function(&table).filter(|_| !read.count_only);
         let (budget, mut read) = (Budget::new(&context, self.env.now()), Arc::new(read));
         let mut transaction =
             transaction_of(call, partition.clone(), Program::ReadItems(Arc::clone(&read)));
@@ -99,10 +98,12 @@ impl Items {
         reply: DataReply,
     ) -> Option<DataReply> {
         let mut page = ReadItemsRequest::response_of(reply.response).ok()?;
-        for item in &mut page.items {
+        for item in page.items.iter_mut().filter(|it| it.values.len() > 1) {
             self.rows.merge_item_outline(lattice, (partition, item)).await?;
         }
-        Some(DataReply { response: DataResponse::of(page), ..reply })
+        // A single value may be a result of the function too.
+        let is_current = self.rows.outline_function(lattice.0) == Some(lattice.1);
+        is_current.then(|| DataReply { response: DataResponse::of(page), ..reply })
     }
 }
 

@@ -13,6 +13,7 @@ mod fence;
 mod index;
 mod index_upkeep;
 mod lattices;
+mod long_items;
 mod outlines;
 mod read;
 mod server;
@@ -74,6 +75,7 @@ pub(crate) struct Replica {
     pub(crate) unapplied: UnappliedParts,
     pub(crate) disk: Arc<DiskReads>,
     pub(crate) summaries: outlines::SummaryQueue,
+    long_items: long_items::LongItems,
 }
 
 impl Replica {
@@ -89,6 +91,7 @@ impl Replica {
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
             summaries: outlines::SummaryQueue::default(),
+            long_items: long_items::LongItems::default(),
             session_waits: session::session_waits(),
             unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),
             disk: Arc::new(DiskReads::new(Arc::clone(&env), store.clone())),

@@ -145,11 +145,17 @@ impl Replica {
     /// Samples a write of another replica.
     pub(crate) fn note_replicated(&self, row: &RowKey, delta: &Delta) {
         if delta.entry.dot.counter.is_multiple_of(CHECKED_WRITES)
-            && delta.context.is_empty()
-            && self.store.table(row.table).is_some_and(|it| it.options.merge.is_some())
+            && self.adds_to_history(row, delta)
         {
             self.summaries.add(row, false);
         }
+    }
+
+    /// Whether a delta adds a value to a table with a merge function, and replaces nothing.
+    pub(crate) fn adds_to_history(&self, row: &RowKey, delta: &Delta) -> bool {
+        delta.context.is_empty()
+            && delta.entry.is_plain_value()
+            && self.store.table(row.table).is_some_and(|it| it.options.merge.is_some())
     }
 
     /// Reads a lattice's row only to [measure](Row::extent) it.

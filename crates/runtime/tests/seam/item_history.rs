@@ -1,9 +1,11 @@
-//! Named reads and blind puts of items do not pay for their history, and show what whole rows show.
+//! Reads and blind puts of items do not pay for their history, and show what whole rows show.
+
+use std::collections::BTreeSet;
 
 use meridian_base::random::SplitMix64;
 use meridian_crdt::Row;
-use meridian_crdt::typed::items::row_name;
-use meridian_types::{ConflictPolicy, RowKey};
+use meridian_crdt::typed::items::{Deleted, MergeInputs, Position, row_name};
+use meridian_types::{ConflictPolicy, RowKey, RowName};
 use meridian_wire::v1::item_write::Action;
 use meridian_wire::v1::{Item, ItemWrite, ReadItemsRequest, SortKeyRange};
 
@@ -38,6 +40,23 @@ fn has_summary(room: &Partition, node: u32) -> bool {
     store.read_outline(&row, &|_| true).unwrap().version.row.summary().is_some()
 }
 
+fn numbers(list: &[u8]) -> BTreeSet<u32> {
+    let words = str::from_utf8(list).unwrap().split(|it: char| !it.is_ascii_digit());
+    words.filter_map(|it| it.parse().ok()).collect()
+}
+
+/// The version and the numbers of the item, from the whole row on the far datacenter's only replica.
+fn whole(room: &Partition) -> Option<(String, BTreeSet<u32>)> {
+    let (store, name) = row_on(room, FAR);
+    let key = RowName::join(b"room", &Position::Deleted.encoded());
+    let deleted = store.read(&RowKey { key, ..name.clone() }).unwrap().row;
+    let (row, hidden) = (store.read(&name).unwrap().row, Deleted::of(&deleted).unwrap().at(&[KEY]));
+    let all =
+        MergeInputs::of(ConflictPolicy::Siblings, &row, (None, &hidden), room.0.world.wall())?;
+    let merged = all.values.iter().flat_map(|it| numbers(it.value.as_ref().unwrap())).collect();
+    (!all.values.is_empty()).then(|| (format!("{:016x}", all.version()), merged))
+}
+
 fn summarise(room: &Partition, node: u32) {
     for _ in 0..2 {
         room.0.world.pass(1_000);
@@ -46,7 +65,7 @@ fn summarise(room: &Partition, node: u32) {
 }
 
 #[test]
-fn a_named_read_shows_what_a_range_does() {
+fn named_reads_and_ranges_show_what_a_whole_row_does() {
     for seed in 0..3 {
         let (room, mut random) = (Partition::new("merge:union-json"), SplitMix64::new(seed));
         let (mut number, mut context, mut summarised) = (0, None, 0);
@@ -73,10 +92,17 @@ fn a_named_read_shows_what_a_range_does() {
             }
             room.0.world.pass(random.below(2) * 600);
             for node in [1, FAR] {
-                let whole = || room.items(node, false).pop().filter(|it| it.sort_key[0] == KEY);
-                let (before, named, after) = (whole(), get(&room, node), whole());
+                let range = |reverse| {
+                    room.items(node, reverse).into_iter().find(|it| it.sort_key[0] == KEY)
+                };
+                let (before, named, after) = (range(false), get(&room, node), range(true));
                 // A write may arrive or expire in between.
                 assert!(before != after || named == after, "{seed}.{step}: {named:?} {after:?}");
+                if node == FAR {
+                    let (before, shown) = (whole(&room), range(false));
+                    let shown = shown.map(|it| (it.version, numbers(&it.values[0].value)));
+                    assert!(before != whole(&room) || shown == before, "{seed}.{step}: {shown:?}");
+                }
                 summarised += usize::from(has_summary(&room, node));
             }
         }
@@ -103,6 +129,48 @@ fn a_change_and_a_read_cost_the_same_after_ten_times_the_history() {
     let ((_, few_bytes), (values, bytes)) = (cost(100), cost(1_000));
     assert!(values <= 50 * 5, "{values} values");
     assert!(bytes < few_bytes * 3 / 2, "{few_bytes} and {bytes} bytes");
+}
+
+#[test]
+fn a_range_costs_the_same_after_ten_times_the_history() {
+    let cost = |history: u32| {
+        let room = Partition::new("merge:union-json");
+        let change = |n: u32| put(KEY, &format!("[{}{}]", n % 5, " ".repeat(n as usize / 5)));
+        room.write(1, [put(KEY - 1, "[7]"), put(KEY + 1, "[8]")]);
+        (0..history).for_each(|n| room.write(1, [change(n + 1_000)]));
+        for _ in 0..4 {
+            room.0.world.pass(1_000);
+            room.items(1, false);
+        }
+        sent_bytes(&room.0);
+        for (n, reverse) in (0..30).zip([false, true].into_iter().cycle()) {
+            room.write(1, [change(n), change(n + 30)]);
+            let items = room.items(1 + n % 3, reverse);
+            let mut values = Vec::from_iter(items.iter().map(|it| numbers(&it.values[0].value)));
+            values[..if reverse { 3 } else { 0 }].reverse();
+            assert_eq!(values, [[7].into(), (0..5).collect(), [8].into()]);
+        }
+        sent_bytes(&room.0)
+    };
+    let (few, many) = (cost(100), cost(1_000));
+    assert!(many < few * 3 / 2, "{few} and {many} bytes");
+}
+
+#[test]
+fn a_failed_request_leaves_the_puts_that_were_ordered_with_it() {
+    let room = Partition::new("merge:union-json");
+    (0..40).for_each(|n| room.write(1, [change(n)]));
+    summarise(&room, 1);
+    let mut too_long = change(0);
+    too_long.sort_key = vec![0; Limits::DEFAULT.key_bytes - 1].into();
+    let mut if_absent = change(0);
+    if_absent.condition = meridian_wire::v1::Condition::Absent.into();
+    let failing = vec![change(99), on(KEY, Action::Delete(true)), too_long];
+    let requests = [vec![change(40)], vec![change(41)], failing, vec![if_absent], vec![change(42)]];
+    let replies = room.write_together(1, &requests);
+    let failed = Vec::from_iter(replies.iter().map(|it| it.as_ref().ok().map(Vec::len)));
+    assert_eq!(failed, [Some(0), Some(0), None, Some(1), Some(0)]);
+    assert_eq!(get(&room, 2).unwrap().values[0].value, list(0..43));
 }
 
 #[test]

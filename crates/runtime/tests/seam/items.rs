@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use meridian_base::random::SplitMix64;
+use meridian_service::DataReply;
 use meridian_store::Verifying;
 use meridian_types::VnodeId;
 use meridian_wire::client::{DataOperation, Defaults};
@@ -59,29 +60,48 @@ impl Partition {
         Self(cluster)
     }
 
-    pub(super) fn call<O: DataOperation + Clone>(
+    fn start<O: DataOperation + Clone>(
         &self,
         node: u32,
-        request: &O,
-    ) -> Result<O::Response, RequestError> {
+        request: O,
+    ) -> impl Future<Output = Result<DataReply, RequestError>> + use<O> {
         let defaults = Defaults {
             consistency: ConsistencyLevel::LocalQuorum,
             page_rows: 100,
             now: self.0.world.wall(),
         };
         let (node, call) =
-            (Arc::clone(&self.0.nodes[&NodeId(node)]), request.to_call(&defaults, None)?);
-        let request = Box::new(request.clone());
-        O::response_of(
-            self.0.world.run(async move { node.data(context(), call, request).await })?.response,
-        )
+            (Arc::clone(&self.0.nodes[&NodeId(node)]), request.to_call(&defaults, None));
+        async move { node.data(context(), call?, Box::new(request)).await }
+    }
+
+    pub(super) fn call<O: DataOperation + Clone>(
+        &self,
+        node: u32,
+        request: &O,
+    ) -> Result<O::Response, RequestError> {
+        O::response_of(self.0.world.run(self.start(node, request.clone()))?.response)
+    }
+
+    /// Sends requests at the same moment, and returns the positions of their failed conditions.
+    pub(super) fn write_together(
+        &self,
+        node: u32,
+        requests: &[Vec<ItemWrite>],
+    ) -> Vec<Result<Vec<u32>, RequestError>> {
+        self.0.world.pass(5);
+        let calls = requests.iter().cloned().map(|writes| {
+            let mut request = WriteItemsRequest::default();
+            (request.table, request.partition, request.writes) =
+                (TABLE.into(), "room".into(), writes);
+            self.start(node, request)
+        });
+        let replies = self.0.world.run(futures::future::join_all(calls)).into_iter();
+        replies.map(|reply| Ok(WriteItemsRequest::response_of(reply?.response)?.failed)).collect()
     }
 
     fn try_write(&self, node: u32, writes: Vec<ItemWrite>) -> Result<Vec<u32>, RequestError> {
-        let mut request = WriteItemsRequest::default();
-        (request.table, request.partition, request.writes) = (TABLE.into(), "room".into(), writes);
-        self.0.world.pass(5);
-        Ok(self.call(node, &request)?.failed)
+        self.write_together(node, &[writes]).remove(0)
     }
 
     pub(super) fn write(&self, node: u32, writes: impl IntoIterator<Item = ItemWrite>) {

@@ -1,7 +1,8 @@
 //! Turns deltas into the rows of a group.
 //!
 //! A single delta is stored blind, as a merge operand, if it has no context or its row is much larger.
-//! Any other delta is applied to the stored row, which is then replaced.
+//! So are a group's additions to a row of a lattice. Any other delta is applied to the stored row, which
+//! is then replaced.
 //!
 //! A group of small deltas can change many large rows, as a touch does. It replaces rows only until it
 //! has rewritten [`STORED_VALUE_BYTES`], and stores its other deltas as merge operands. With the
@@ -165,8 +166,21 @@ impl Encoder {
     ) -> Result<EncodedRow, StoreError> {
         let (writer, table) = (vnode.writer(), &*place.table);
         let Derived { counter_history, conflicts, caches, .. } = &writer.derived;
-        let mut row = stored.map_or_else(|| table.row_now(&place.key), Ok)?;
+        // A lattice's row holds its history, which additions must neither read nor write again.
+        let only_adds = table.def.options.merge.is_some() && deltas.iter().all(is_addition);
         let needs_versions = table.is_typed() && vnode.has_caches();
+        let value_bytes = deltas.iter().map(value_bytes).sum();
+        if only_adds && !needs_versions && !table.conflicts.keeps() {
+            let mut is_modified = false;
+            for delta in &deltas {
+                is_modified |= changes_watched_key(vnode, &place, delta, None);
+                conflicts.note_blind(&place, &delta.entry);
+                store_blind(&mut self.batch, &place, vnode, delta)?;
+            }
+            let dots = deltas.iter().map(|it| it.entry.dot).collect();
+            return Ok(EncodedRow { place, dots, value_bytes, is_modified, versions: None });
+        }
+        let mut row = stored.map_or_else(|| table.row_now(&place.key), Ok)?;
         if needs_versions && !self.kept.take(row.entries()) {
             caches.drop_vnode_caches(vnode);
         }
@@ -183,8 +197,6 @@ impl Encoder {
         counter_history.record_checkpoints((&mut self.batch, vnode), (&place, &row), &dots)?;
         row.strip(&self.clock);
         let is_stored = |it: &Entry| !dots.contains(it.dot);
-        // A lattice's row holds its history, which additions must not write again.
-        let only_adds = table.def.options.merge.is_some() && deltas.iter().all(is_addition);
         if !only_adds && self.rewritten.take(row.entries().iter().filter(|it| is_stored(it))) {
             table.put(&mut self.batch, &place.key, &row);
         } else {
@@ -198,7 +210,6 @@ impl Encoder {
             vnode.file_row(&mut self.batch, (table, &place.key), &operand, &filed)?;
         }
         vnode.derive(&mut self.batch, (&place, &row), (&filed, &is_stored))?;
-        let value_bytes = deltas.iter().map(value_bytes).sum();
         let versions = before.map(|before| Box::new((before, row)));
         Ok(EncodedRow { place, dots, value_bytes, is_modified, versions })
     }
@@ -282,11 +293,6 @@ pub(crate) fn store_delta(
     } else {
         writer.derived.counters.blind.add();
         store_blind(&mut batch, place, vnode, delta)?;
-        if table.is_typed() || passes(&delta.entry) || is_light {
-            let context = if is_light { delta.context.clone() } else { Context::default() };
-            let row = Row::new([delta.entry.clone()], context);
-            vnode.file_row(&mut batch, (table, &place.key), &row, &filed)?;
-        }
     }
     let versions = before.as_ref().zip(after.as_ref());
     let is_modified = changes_watched_key(vnode, place, delta, None);
@@ -307,7 +313,7 @@ fn is_light(Place { table, key, .. }: &Place, delta: &Delta) -> bool {
 fn store_blind(
     batch: &mut WriteBatch,
     place: &Place,
-    vnode: &VnodeGuard<'_>,
+    vnode: &mut VnodeGuard<'_>,
     delta: &Delta,
 ) -> Result<(), StoreError> {
     let operand = if place.table.policy() != ConflictPolicy::Lww {
@@ -329,6 +335,12 @@ fn store_blind(
         batch.merge(&table.tree, &place.key, operand);
     }
     table.summaries.follow(batch, &place.key, delta);
+    let keeps_context = table.policy() != ConflictPolicy::Lww && !delta.context.is_empty();
+    if table.is_typed() || passes(&delta.entry) || keeps_context {
+        let context = if keeps_context { delta.context.clone() } else { Context::default() };
+        let row = Row::new([delta.entry.clone()], context);
+        vnode.file_row(batch, (table, &place.key), &row, &Filed::default())?;
+    }
     if table.indexes.has_any() && delta.entry.expires == Some(Renewal::EXPIRES) {
         table.indexes.revive_row(table, &place.key);
     }

@@ -10,7 +10,7 @@ use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
 use meridian_evaluator::{Datacenters, Rows, Snapshot};
 use meridian_service::{KeyVersion, RequestError, StreamWriter};
 use meridian_store::{SlotKey, SlotTransaction, StoreError};
-use meridian_types::{ConsistencyLevel, Hlc};
+use meridian_types::{ConsistencyLevel, Hlc, RowName};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Evaluator;
@@ -18,6 +18,7 @@ use super::observed::Observed;
 use super::trial::ReadEntries;
 use crate::cluster::TableRef;
 use crate::env::block_in_place;
+use crate::replica::is_summary_due;
 use crate::replica::read::key_version;
 
 pub(super) struct SlotSnapshot<'a, 'lock> {
@@ -50,6 +51,16 @@ impl SlotSnapshot<'_, '_> {
         }
     }
 
+    /// The next range read takes the outline of a long item, and asks for a summary if it has none.
+    fn note_scanned(&self, key: &SlotKey, subkey: &[u8], row: &Row) {
+        if self.table.def.options.merge.is_some()
+            && is_summary_due(row, true, self.evaluator.env.wall())
+            && let Ok(name) = self.slot.row_key(key, subkey)
+        {
+            self.evaluator.replica.long_items.note(name.table, &name.key);
+        }
+    }
+
     fn noted<'a>(
         &'a self,
         key: SlotKey,
@@ -59,6 +70,7 @@ impl SlotSnapshot<'_, '_> {
             let next = rows.next();
             if let Some(Ok((subkey, row))) = &next {
                 self.note_read(&key, subkey, row);
+                self.note_scanned(&key, subkey, row);
             }
             self.observe(|observed| observed.is_summary |= self.slot.has_skipped_tombstones());
             next
@@ -107,6 +119,12 @@ impl Snapshot for SlotSnapshot<'_, '_> {
             None => self.evaluator.replica.note_measured(&row, false, name),
         }
         Ok(row)
+    }
+
+    fn long_row(&self, key: &[u8], subkeys: &Range<Bytes>, reverse: bool) -> Option<Bytes> {
+        let names = RowName::join(key, &subkeys.start)..RowName::join(key, &subkeys.end);
+        let name = self.evaluator.replica.long_items.first(self.table.def.id, names, reverse)?;
+        Some(RowName::split(&name)?.1)
     }
 
     fn scan_without<'a>(

@@ -35,13 +35,16 @@ impl ReplicaServer {
     }
 
     /// Starts to load `all` rows of these deltas, or those in which they replace something. The
-    /// store reads every row of a group, but stores a single delta without a context blindly.
+    /// store reads every row of a group, but stores a single delta without a context blindly, as it
+    /// does all additions to a history.
     pub(crate) fn prefetch_rows<'a>(
         &self,
         writes: impl Iterator<Item = (&'a RowKey, &'a Delta)> + Clone,
         all: bool,
     ) -> Option<Prefetch> {
-        let read = writes.clone().filter(|(_, delta)| all || !delta.context.is_empty());
+        let read = writes.clone().filter(|(row, delta)| {
+            !delta.context.is_empty() || all && !self.replica.adds_to_history(row, delta)
+        });
         let bytes = || writes.map(|(row, delta)| Self::bytes_of(row, delta)).sum::<u64>();
         let mut rows = WantedRows::new();
         read.filter_map(|(row, _)| self.store.wanted_row(row)).for_each(|it| rows.push(it));
