@@ -26,7 +26,7 @@ impl Page<'_> {
     pub(super) fn findings(&mut self) -> io::Result<()> {
         let (history, application) = (self.history, &self.history.application);
         for findings in &application.findings {
-            let rules_out = |it: &Expectation| matches!(it, Expectation::Without(kind) if kind.is_none_or(|it| it == findings.kind));
+            let rules_out = |it: &Expectation| matches!(it, Expectation::Without(kind) if findings.kind.is_ruled_out_by(*kind));
             let (class, verb) = match history.expectations.iter().any(rules_out) {
                 true => ("violation", "Failed"),
                 false => ("finding", "Found"),

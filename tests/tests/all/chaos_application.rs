@@ -281,6 +281,25 @@ async fn on_a_merge_table_a_lock_is_a_double_grant_but_an_update_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_update_that_both_sides_granted_is_reported_and_fails_only_by_its_name() {
+    let mut run = Run::partitioned("").await;
+    for (dc, value) in [("US", "1"), ("EU", "2")] {
+        let options = ClientOptions::new([run.variable(&format!("CHAOS_GRPC_{dc}"))]);
+        let most = Client::builder(options).connect().await.unwrap().table("app.most").unwrap();
+        most.update("owner", |_| Update::put(value)).await.unwrap();
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    let title = "double-granted updates in 1 key of table app.most";
+    let parts = [title, "key owner: both", "granted    us", "2  (during", "`SERIAL`", "1 finding)"];
+    run.assert_verdict("no findings", 0, &[&parts[..], &["apart from double-granted"]].concat());
+    run.assert_verdict("no double grants", 0, &parts);
+    run.assert_verdict("no double-granted updates", 1, &parts);
+    assert!(run.read("r").contains(&format!("Found: {title}")));
+    let (_, json) = ended(chaos(run.folder.path(), &["check", "h", "--json"]));
+    assert!(json.contains(r#""double-granted-updates""#), "{json}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_delete_that_an_unseen_write_outlives_is_found() {
     let mut run = Run::partitioned("").await;
     for (dc, command) in [("US", "SET session 7"), ("EU", "DEL session")] {

@@ -2,7 +2,8 @@
 //!
 //! Two successful writes with the same condition on one key are a double grant, unless something
 //! between them made the condition true again. Where that is not known, the key is a gap.
-//! On a table that keeps both writes, a condition that only guards an update grants nothing.
+//! On a table that keeps both writes, a condition may only guard an update, which is a kind of
+//! finding of its own.
 
 mod release;
 #[cfg(test)]
@@ -313,6 +314,15 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Whether two grants belong to the other kind. A doubt about that is a gap in double grants.
+    fn is_other_than(&self, kind: FindingKind, row: &Row, pair: [&Event; 2]) -> Proof {
+        match (kind, self.are_updates(row, pair)) {
+            (FindingKind::DoubleGrants, proof) => proof,
+            (_, Proof::Yes) => Proof::No,
+            _ => Proof::Yes,
+        }
+    }
+
     /// Whether two grants only guarded updates, both of which their table keeps.
     fn are_updates(&self, row: &Row, pair: [&Event; 2]) -> Proof {
         let is_update = |grant: &Event| match &grant.condition {
@@ -388,19 +398,25 @@ impl Grants {
         self.bytes <= MAX_BYTES
     }
 
-    /// The first double grant of each key by table, and a gap for each table that may have more.
+    /// The first double grant of each key by kind and table, and a gap for each table that may have
+    /// more.
     pub(super) fn doubles(&self, context: &Context<'_>) -> (Vec<Findings>, Vec<Gap>) {
+        let (mut found, mut gaps) = self.search(FindingKind::DoubleGrants, context);
+        let (updates, doubts) = self.search(FindingKind::DoubleGrantedUpdates, context);
+        found.extend(updates);
+        gaps.extend(doubts);
+        (found, gaps)
+    }
+
+    fn search(&self, kind: FindingKind, context: &Context<'_>) -> (Vec<Findings>, Vec<Gap>) {
         let mut tables: BTreeMap<&str, Findings> = BTreeMap::new();
         let mut doubts: BTreeMap<&str, (u64, String)> = BTreeMap::new();
         for (row, events) in &self.rows {
-            let doubt = || Some((Proof::Maybe, uncompared_pair(row, events, context)?));
-            match self
-                .worst_pair(row, events, context)
-                .filter(|it| it.0 < Proof::Yes)
-                .or_else(doubt)
-            {
+            let doubt = || Some((Proof::Maybe, uncompared_pair(kind, row, events, context)?));
+            let worst = self.worst_pair(kind, row, events, context);
+            match worst.filter(|it| it.0 < Proof::Yes).or_else(doubt) {
                 Some((Proof::No, pair)) => {
-                    let new = || Findings::new(FindingKind::DoubleGrants, &row.table);
+                    let new = || Findings::new(kind, &row.table);
                     tables.entry(&row.table).or_insert_with(new).add(describe(row, pair, context));
                 }
                 Some((Proof::Maybe, pair)) => {
@@ -413,13 +429,19 @@ impl Grants {
         }
         let gap = |(table, (keys, example)): (&str, (u64, String))| {
             let (table, plural) = (shown(table.as_bytes()), if keys == 1 { "" } else { "s" });
-            let text = format!(
-                "{keys} key{plural} of table {table} may have been granted twice, such as \
-                 {example}: the run cannot tell whether the first grant had ended for the \
-                 second, or only guarded an update that the table merges; use each such key in \
-                 one datacenter, write it at `SERIAL` and without scripts, or {ADVICE}"
-            );
-            Gap { hides: vec![FindingKind::DoubleGrants], text }
+            let text = match kind {
+                FindingKind::DoubleGrants => format!(
+                    "{keys} key{plural} of table {table} may have been granted twice, such as \
+                     {example}: the run cannot tell whether the first grant had ended for the \
+                     second, or only guarded an update that the table merges; use each such key in \
+                     one datacenter, write it at `SERIAL` and without scripts, or {ADVICE}"
+                ),
+                _ => format!(
+                    "{keys} key{plural} of table {table} may have double-granted updates, such as \
+                     {example}: the run cannot tell whether both writes built on the same value"
+                ),
+            };
+            Gap { hides: vec![kind], text }
         };
         (tables.into_values().collect(), doubts.into_iter().map(gap).collect())
     }
@@ -428,6 +450,7 @@ impl Grants {
     /// pairs with the least proof of a release.
     fn worst_pair<'a>(
         &self,
+        kind: FindingKind,
         row: &Row,
         events: &'a [Event],
         context: &Context<'_>,
@@ -439,6 +462,7 @@ impl Grants {
                 && !b.is_retry_of(a)
                 && context.timeline.dc(a) != context.timeline.dc(b)
                 && self.full_at.is_none_or(|at| b.attempt.ended < at)
+                && context.is_other_than(kind, row, [a, b]) < Proof::Yes
         });
         let mut pairs = Vec::from_iter(pairs);
         pairs.sort_by_key(|[_, b]| b.attempt.ended);
@@ -446,7 +470,7 @@ impl Grants {
         let events =
             Events::new(events, &self.anywhere, (context.default_ttl)(&row.table), context);
         for pair in pairs {
-            match events.are_apart(pair).max(context.are_updates(row, pair)) {
+            match events.are_apart(pair).max(context.is_other_than(kind, row, pair)) {
                 Proof::No => return Some((Proof::No, pair)),
                 proof if proof < worst.0 => worst = (proof, pair),
                 _ => {}
@@ -499,6 +523,7 @@ impl Condition {
 
 /// Two concurrent grants whose conditions may describe one state in different ways.
 fn uncompared_pair<'a>(
+    kind: FindingKind,
     row: &Row,
     events: &'a [Event],
     context: &Context<'_>,
@@ -514,7 +539,7 @@ fn uncompared_pair<'a>(
         let other = others.map(|(_, it)| *it).find(|it| {
             !grant.is_retry_of(it)
                 && !context.journal.has_seen(grant, it, context.timeline)
-                && context.are_updates(row, [it, grant]) < Proof::Yes
+                && context.is_other_than(kind, row, [it, grant]) < Proof::Yes
         });
         Some([other?, grant])
     })

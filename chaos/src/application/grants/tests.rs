@@ -110,6 +110,7 @@ fn a_grant_that_never_expires_outlives_the_default_ttl() {
 const FOUND: &str = "found";
 const UNKNOWN: &str = "inconclusive";
 const PASSED: &str = "passed";
+const UPDATES: &str = "double-granted updates";
 
 fn verdict(run: &Run) -> &'static str {
     verdict_of(run.doubles(None))
@@ -117,7 +118,8 @@ fn verdict(run: &Run) -> &'static str {
 
 fn verdict_of(doubles: (Vec<Findings>, Vec<Gap>)) -> &'static str {
     match doubles {
-        (found, _) if !found.is_empty() => FOUND,
+        (found, _) if found.iter().any(|it| it.kind == FindingKind::DoubleGrants) => FOUND,
+        (found, gaps) if !found.is_empty() && gaps.is_empty() => found[0].kind.name(),
         (_, gaps) if !gaps.is_empty() => UNKNOWN,
         _ => PASSED,
     }
@@ -249,14 +251,15 @@ async fn a_transaction_is_compared_on_each_field_that_it_read() {
     ])
     .await;
 }
+
 #[test]
-fn a_condition_that_guards_an_update_grants_nothing_if_the_table_keeps_both_values() {
+fn a_condition_that_guards_an_update_is_a_kind_of_its_own_if_the_table_keeps_both_values() {
     let (version, absent) = (Some(State::version(["v"])), Some(State::Absent));
     let mut creation = put(Some("a"), absent);
     creation.mark_update();
     let cases = [
-        (put(Some("a"), version), true, PASSED),
-        (creation.clone(), true, PASSED),
+        (put(Some("a"), version), true, UPDATES),
+        (creation.clone(), true, UPDATES),
         (creation, false, FOUND),
         (put(Some("a"), absent), false, FOUND),
         (put(Some("a"), absent), true, UNKNOWN),
@@ -274,5 +277,28 @@ fn a_condition_that_guards_an_update_grants_nothing_if_the_table_keeps_both_valu
         }
         let merging = run.log.lock().doubles(&run.timeline(), &|_| None, &|_| true, shown);
         assert_eq!((verdict_of(merging), verdict(&run)), (expected, FOUND), "{write:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn updates_are_reported_beside_the_double_grants_of_a_table_that_keeps_both_values() {
+    let take = "WATCH k, GET k!+1, MULTI, SET k 0, EXEC";
+    let cases: [(String, &[&str], &[&str]); 4] = [
+        (format!("11 us 1 {take}; 12 eu 2 {take}"), &[UPDATES], &[]),
+        (
+            format!("11 us 1 SET k 1 NX, {take}; 12 eu 2 SET k 1 NX; 13 eu 2 {take}"),
+            &["double grants", UPDATES],
+            &[],
+        ),
+        (format!("1 us 1 {take}; 3 us 1 SET k 1; 12 eu 2 {take}"), &[], &[]),
+        // A doubt about updates leaves `no findings` and `no double grants` conclusive.
+        (format!("9.8 us 1 {take}; 9.9 us 1 SET k 1; 12 eu 2 {take}"), &[], &[UPDATES]),
+    ];
+    for (lines, kinds, hidden) in cases {
+        let run = Run::of(&lines).await;
+        let (found, gaps) = run.log.lock().doubles(&run.timeline(), &|_| None, &|_| true, shown);
+        let gaps = Vec::from_iter(gaps.iter().flat_map(|it| &it.hides).map(|it| it.name()));
+        let found = Vec::from_iter(found.iter().map(|it| it.kind.name()));
+        assert_eq!((&found[..], &gaps[..]), (kinds, hidden), "{lines}");
     }
 }

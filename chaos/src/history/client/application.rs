@@ -130,17 +130,26 @@ pub enum FindingKind {
     UndoneDeletes,
     /// A write that is not idempotent was sent again after an unknown outcome.
     RepeatedWrites,
+    /// Two datacenters both granted the condition of an update, and the table kept both values.
+    DoubleGrantedUpdates,
 }
 
 impl FindingKind {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::DiscardedWrites,
         Self::UnresolvedSiblings,
         Self::FailedMerges,
         Self::DoubleGrants,
         Self::UndoneDeletes,
         Self::RepeatedWrites,
+        Self::DoubleGrantedUpdates,
     ];
+
+    /// Whether `no KIND`, or `no findings` for `None`, rules it out. The latter accepts updates,
+    /// because every correct use of a merge function makes them.
+    pub(crate) fn is_ruled_out_by(self, named: Option<Self>) -> bool {
+        named.map_or(self != Self::DoubleGrantedUpdates, |named| named == self)
+    }
 
     /// Its name in expectations and reports.
     #[must_use]
@@ -152,6 +161,7 @@ impl FindingKind {
             Self::DoubleGrants => "double grants",
             Self::UndoneDeletes => "undone deletes",
             Self::RepeatedWrites => "repeated writes",
+            Self::DoubleGrantedUpdates => "double-granted updates",
         }
     }
 
@@ -177,6 +187,10 @@ impl FindingKind {
             Self::RepeatedWrites => {
                 "A client did not learn the outcome of an increment or a similar write, and sent \
                  the same write again. If that was a retry, the write may have been applied twice."
+            }
+            Self::DoubleGrantedUpdates => {
+                "Two datacenters both granted the same condition of an update, and the table kept \
+                 both values. If the update took a lock or a last item, two clients got it."
             }
         }
     }
@@ -212,6 +226,12 @@ impl FindingKind {
                 "Retry only with the same write id and in the same datacenter. The \
                  Redis protocol has no write ids, so turn off your client's retries of such \
                  commands, or add a unique id to a set instead of incrementing a counter."
+            }
+            Self::DoubleGrantedUpdates => {
+                "Change nothing if these values are meant to be merged. If only one of the writes \
+                 may succeed, as with a lock or a last item, make every write of the key at \
+                 `SERIAL`, send them all to one datacenter, or use a bounded counter for stock. \
+                 Only the expectation `no double-granted updates` fails a run on this."
             }
         }
     }
@@ -328,6 +348,15 @@ pub struct Gap {
     pub hides: Vec<FindingKind>,
     /// What was not seen, and why.
     pub text: String,
+}
+
+impl Gap {
+    /// One search finds double grants and double-granted updates, so it misses them together.
+    pub(crate) fn may_hide(&self, kind: FindingKind) -> bool {
+        self.hides.contains(&kind)
+            || kind == FindingKind::DoubleGrantedUpdates
+                && self.hides.contains(&FindingKind::DoubleGrants)
+    }
 }
 
 #[cfg(test)]

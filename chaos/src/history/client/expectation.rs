@@ -60,7 +60,8 @@ pub enum Expectation {
     Lag(Micros),
     /// `WAN traffic stays under 2000 bytes per write`, into each datacenter.
     WanBytes(u64),
-    /// `no discarded writes` in the application's data, or `no findings` of any kind.
+    /// `no discarded writes` in the application's data, or `no findings` of any kind but
+    /// double-granted updates.
     Without(Option<FindingKind>),
 }
 
@@ -244,6 +245,7 @@ mod tests {
                 "ONE succeeds within 1s on healthy nodes during kill in every DC",
             ),
             ("no  double grants", "no double grants"),
+            ("no double-granted updates", "no double-granted updates"),
             ("no findings", "no findings"),
             ("lag stays under 2 s", "lag stays under 2s"),
             (

@@ -287,7 +287,8 @@ impl<'a> Inspector<'a> {
             |name: &str| table(name).is_some_and(|it| it.0 == ConflictPolicy::Siblings);
         let (doubles, gaps) =
             log.doubles(timeline, &default_ttl, &has_siblings, self.show_sort_key);
-        self.found.lock().findings.extend(doubles.into_iter().take(MAX_TABLES));
+        // A table can have both kinds.
+        self.found.lock().findings.extend(doubles.into_iter().take(2 * MAX_TABLES));
         let mut doubts = Doubts::default();
         log.journal.repeats(timeline).for_each(|damage| self.report(damage, &mut doubts));
         for gap in gaps.into_iter().chain(log.journal.unread(timeline)).chain(doubts.gaps()) {

@@ -230,7 +230,10 @@ fn as_text(history: &History, judgement: &Judgement, verbose: bool) -> String {
     let operations = count(history.calls.len() + history.requests.len(), "operation");
     let (faults, verdict) =
         (count(history.faults.len(), "fault"), verdict_name(&judgement.verdict));
-    parts.push(format!("{}: {verdict} ({operations}, {faults})", history.scenario));
+    // A run can pass with findings that no expectation rules out.
+    let keys = history.application.findings.iter().map(|it| it.keys).fold(0, u64::saturating_add);
+    let findings = if keys == 0 { String::new() } else { format!(", {}", count(keys, "finding")) };
+    parts.push(format!("{}: {verdict} ({operations}, {faults}{findings})", history.scenario));
     parts.join("\n")
 }
 
