@@ -190,6 +190,26 @@ async fn equal_fills_of_a_missing_key_lose_nothing() {
     assert_verdicts(&[true], &[(refill, PASS)]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn equal_new_documents_may_each_hold_the_first_increment_of_a_count() {
+    let long = format!(r#"{{"text":"{}","visits":1}}"#, "a".repeat(400));
+    let cases = [
+        (r#"{"visits":1}"#, DOUBT),
+        ("<visits>1</visits>", DOUBT),
+        (&long, DOUBT),
+        // Protobuf.
+        ("\x08\x01", DOUBT),
+        (r#"{"name":"ann","ipv6":true}"#, PASS),
+        ("<h1>Tea</h1>", PASS),
+    ];
+    for (value, expected) in cases {
+        for (read, expected) in [("GET k!$-1", expected), ("PING", PASS)] {
+            let lines = format!("11 us 1 {read}, SET k {value}; 12 eu 2 {read}, SET k {value}");
+            assert_verdicts(&[true, false], &[(&lines, expected)]).await;
+        }
+    }
+}
+
 /// Compares the verdicts on undone deletes for a typed, an `lww` and a merging table.
 async fn assert_deletes(cases: &[(&str, [&str; 3])]) {
     let mut wrong = Vec::new();

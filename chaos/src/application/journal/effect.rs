@@ -21,6 +21,8 @@ pub(in crate::application) enum Effect {
         ttl: Option<Duration>,
         /// Whether it applies only if there is a value already.
         needs_value: bool,
+        /// Judged on the whole value, of which `text` has only the start.
+        may_hold_count: bool,
         types: Types,
     },
     Remove(Removal),
@@ -126,7 +128,14 @@ impl Effect {
     fn assign(text: &[u8], hash: Option<u64>, ttl: Option<Duration>) -> Self {
         match ttl {
             Some(Duration::ZERO) => Self::Unknown,
-            _ => Self::Assign { text: shown(text), hash, ttl, needs_value: false, types: STRING },
+            _ => Self::Assign {
+                text: shown(text),
+                hash,
+                ttl,
+                needs_value: false,
+                may_hold_count: hash.is_some() && may_hold_count(text),
+                types: STRING,
+            },
         }
     }
 
@@ -188,4 +197,13 @@ impl Effect {
             _ => None,
         }
     }
+}
+
+/// Whether a value is a number, has one as a word, or has a binary format that may encode one.
+fn may_hold_count(value: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(value) else { return true };
+    let mut words = value.split(|it| !it.is_ascii_alphanumeric());
+    text.parse::<f64>().is_ok()
+        || words.any(|word| !word.is_empty() && word.iter().all(u8::is_ascii_digit))
+        || value.iter().any(|it| it.is_ascii_control() && !it.is_ascii_whitespace())
 }

@@ -52,6 +52,8 @@ pub(crate) enum Loss {
     UnknownOrder,
     /// A truncation may have removed it before the next write.
     UnknownTruncation,
+    /// It is one of two equal new values, which may fill a cache or start a count.
+    UnknownCount,
     /// It may or may not be one of two updates that had the same result.
     UnknownRead,
     /// Its own process replaced it, which may or may not have failed over.

@@ -327,14 +327,15 @@ impl<'a> Slot<'a> {
     }
 
     /// A number that is written to a missing key fills a cache, or is a counter's first increment.
+    /// So does one inside a document.
     fn starts_count(&self, write: &Entry) -> Loss {
-        let is_number = write.effect.text().is_some_and(|it| it.parse::<f64>().is_ok());
+        let may_count = matches!(write.effect, Effect::Assign { may_hold_count: true, .. });
         let clients = &self.journal.clients;
         let found_nothing = clients.reads_before(self.row, write).any(|(reader, at)| {
             matches!(reader.sight, Sight::Absent | Sight::Empty)
                 && clients.may_be_from(write, reader.process, at)
         });
-        if is_number && found_nothing { Loss::UnknownRead } else { Loss::Harmless }
+        if may_count && found_nothing { Loss::UnknownCount } else { Loss::Harmless }
     }
 
     /// Whether the client of a write had read a value of its key, in a read that `counts`.

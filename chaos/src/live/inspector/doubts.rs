@@ -22,7 +22,8 @@ impl Doubts {
                 _ => "lost a write",
             };
             let why = why(kind, loss);
-            let or = if loss == Loss::LateWrite { ", or" } else { ";" };
+            let or =
+                if matches!(loss, Loss::LateWrite | Loss::UnknownCount) { ", or" } else { ";" };
             let plural = if keys == 1 { "" } else { "s" };
             let text = format!(
                 "{keys} key{plural} of table {table} may have {what}, such as `{first}`: \
@@ -58,6 +59,11 @@ fn why(kind: FindingKind, loss: Loss) -> &'static str {
         Loss::UnknownRead => {
             "two datacenters may have written the same value, which loses an update if \
              both clients computed it from a read, and the run cannot tell whether they did"
+        }
+        Loss::UnknownCount => {
+            "two datacenters found it missing and wrote the same value, which is harmless in \
+             a cache but loses an increment if the value holds a count; create such keys in \
+             --setup"
         }
         Loss::LateWrite => {
             "a write that got no reply in time may have arrived after a later one and \
