@@ -9,14 +9,24 @@ pub(super) struct Failovers<'a> {
     pub(super) timeline: &'a Timeline<'a>,
 }
 
-impl Failovers<'_> {
+impl<'a> Failovers<'a> {
+    /// The other datacenters' writes that may have replaced the one at `at` without having seen it.
+    pub(super) fn rivals(
+        self,
+        entries: &'a [&'a Entry],
+        at: usize,
+    ) -> impl Iterator<Item = &'a Entry> + Clone {
+        let (Self { journal, timeline }, lost) = (self, entries[at]);
+        let later = entries[at + 1..].iter().copied();
+        let elsewhere = later.filter(move |it| timeline.dc(it) != timeline.dc(lost));
+        let unaware = elsewhere.take_while(move |it| !journal.has_seen(it, lost, timeline));
+        unaware.filter(|it| it.replaces() && it.is_acknowledged())
+    }
+
     /// Whether the loss of one of a key's writes is damage.
     pub(super) fn judge_loss(self, row: &Row, entries: &[&Entry], at: usize) -> Loss {
         let Self { journal, timeline } = self;
-        let lost = entries[at];
-        let later = entries[at + 1..].iter().filter(|it| timeline.dc(it) != timeline.dc(lost));
-        let unaware = later.take_while(|it| !journal.has_seen(it, lost, timeline));
-        let mut elsewhere = unaware.filter(|it| it.replaces() && it.is_acknowledged());
+        let (lost, mut rivals) = (entries[at], self.rivals(entries, at));
         // A value that is based on a read in the new datacenter lacks what the lost one added.
         let by_reads = |write: &Entry| {
             let reads = journal.clients.reads_before(row, write).filter(|(reader, _)| {
@@ -30,10 +40,10 @@ impl Failovers<'_> {
                 Some(_) => Loss::Certain,
             }
         };
-        if let Some(own) = elsewhere.clone().find(|it| it.has_process_of(lost)) {
+        if let Some(own) = rivals.clone().find(|it| it.has_process_of(lost)) {
             return by_reads(own).max(self.judge_moves(entries, lost));
         }
-        let may_be_own = elsewhere.next().is_some_and(|next| {
+        let may_be_own = rivals.next().is_some_and(|next| {
             journal.clients.may_be_from(next, lost.process(), lost.attempt.ended)
                 && by_reads(next) != Loss::Certain
                 && timeline.explains_move(lost, next)

@@ -57,21 +57,11 @@ impl Discarded<'_> {
             false => Loss::Certain,
         };
         let Some(at) = at else { return (most, None) };
-        let loss = Failovers { journal, timeline }.judge_loss(&row, &entries, at);
-        let winner = winner(journal, &entries[at..], timeline);
+        let failovers = Failovers { journal, timeline };
+        let loss = failovers.judge_loss(&row, &entries, at);
+        let mut rivals = failovers.rivals(&entries, at);
+        let certain = rivals.clone().filter(|it| timeline.has_missed(it, entries[at])).last();
+        let winner = certain.or_else(|| rivals.next());
         (loss.min(most), winner.map(|it| it.found("won", timeline)))
     }
-}
-
-/// The write that replaced the first of `entries` without having seen it.
-fn winner<'a>(
-    journal: &Journal,
-    entries: &[&'a Entry],
-    timeline: &Timeline<'_>,
-) -> Option<&'a Entry> {
-    let (lost, later) = entries.split_first()?;
-    let later = later.iter().copied().filter(|it| timeline.dc(it) != timeline.dc(lost));
-    let unaware = later.take_while(|it| !journal.has_seen(it, lost, timeline));
-    let mut rivals = unaware.filter(|it| it.replaces() && it.is_acknowledged());
-    rivals.clone().filter(|it| timeline.has_missed(it, lost)).last().or_else(|| rivals.next())
 }
