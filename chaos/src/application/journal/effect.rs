@@ -149,6 +149,13 @@ impl Effect {
         Self::update(description, Adds::No, again)
     }
 
+    /// A pop decides who gets an element, takes another if it runs again, and removes them.
+    /// Without a description, the caller notes what a second run does.
+    pub(in crate::application) fn pop(description: Option<&[u8]>, removal: Removal) -> Vec<Self> {
+        let step = description.map(|it| Self::step(it, Again::Applies));
+        [Some(Self::Decide), step, Some(Self::Remove(removal))].into_iter().flatten().collect()
+    }
+
     /// A change of a bounded counter, over which a concurrent delete wins.
     pub(in crate::application) fn bounded(description: &[u8]) -> Self {
         Self::step(description, Again::Applies).of_type(Type::Bounded, false)

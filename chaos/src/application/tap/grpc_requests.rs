@@ -224,12 +224,8 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
         intent.notes.push((Some(place), effect));
     }
     if request.pop.is_some() {
-        let effects = [
-            Effect::Decide,
-            Effect::step(b"pop", Again::Applies),
-            Effect::Remove(Removal::Partial),
-        ];
-        intent.notes.extend(effects.map(|it| (Some(row.clone()), it)));
+        let effects = Effect::pop(Some(b"pop"), Removal::Partial);
+        intent.notes.extend(effects.into_iter().map(|it| (Some(row.clone()), it)));
     }
     if request.condition == PRESENT {
         intent.answer = Answer::Applied;
@@ -247,9 +243,7 @@ fn list(request: v1::ListRequest, intent: &mut Intent) -> Option<i32> {
     let add = |verb: &[u8], value: &[u8], adds, again| {
         Effect::update(&[verb, value].join(&b' '), adds, again).of_type(Type::List, false)
     };
-    let pop = || {
-        vec![Effect::Decide, Effect::step(b"pop", Again::Applies), Effect::Remove(Removal::Popped)]
-    };
+    let pop = || Effect::pop(Some(b"pop"), Removal::Popped);
     // Only the reply tells whether a second run removes more.
     let trim = |text: String| {
         vec![Effect::step(text.as_bytes(), Again::Unknown), Effect::Remove(Removal::Partial)]
@@ -269,7 +263,7 @@ fn list(request: v1::ListRequest, intent: &mut Intent) -> Option<i32> {
             intent.notes.push((Some(Row::new(&request.table, &it.destination)), push));
             pop()
         }
-        Operation::PopExpected(_) => vec![Effect::Decide, Effect::Remove(Removal::Popped)],
+        Operation::PopExpected(_) => Effect::pop(None, Removal::Popped),
         Operation::Remove(it) => trim(format!("remove {}", shown(&it.value))),
         Operation::Trim(it) => trim(format!("trim {} {}", it.start, it.stop)),
         _ => vec![Effect::Unknown],

@@ -220,7 +220,8 @@ fn indirect(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
     let find = |word: &str| options.iter().position(|it| it.eq_ignore_ascii_case(word.as_bytes()));
     let after = |word| options.get(find(word)? + 1);
     let removal = if type_of(command) == Type::List { Removal::Popped } else { Removal::Partial };
-    let pop = |keys| [each(keys, Effect::Decide), each(keys, Effect::Remove(removal))].concat();
+    // `updates` notes the second run, also of a command that is too long to keep.
+    let pop = |keys| Effect::pop(None, removal).into_iter().flat_map(|it| each(keys, it)).collect();
     match (command, arguments) {
         ("BITFIELD", _) if find("SET").or(find("INCRBY")).is_none() => Vec::new(),
         (_, [key, rest @ ..]) if is_one_of(REWRITING, command) => {

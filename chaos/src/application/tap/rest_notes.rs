@@ -37,7 +37,10 @@ impl Update<'_> {
         let add = |adds, again, of| vec![(place(None), update(value, adds, again, of))];
         let step = |again| add(Adds::No, again, Type::Value);
         let remove = |removal| vec![(place(None), Effect::Remove(removal))];
-        let pop = |how| [vec![(place(None), Effect::Decide)], step(Applies), remove(how)].concat();
+        let pop = |removal| {
+            let effects = Effect::pop(Some(format!("{verb} {value}").as_bytes()), removal);
+            Vec::from_iter(effects.into_iter().map(|it| (place(None), it)))
+        };
         let each = |effect: &dyn Fn(&Value) -> Effect| {
             Vec::from_iter(entries(value).map(|(name, it)| (place(Some(&name)), effect(it))))
         };
