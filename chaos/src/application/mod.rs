@@ -19,6 +19,7 @@ use std::sync::Arc;
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub(crate) use self::journal::{Damage, Discarded, Journal, Key, Loss, Timeline, Unrecorded};
 pub(crate) use self::log::{Log, TAPPED};
@@ -123,4 +124,10 @@ pub(crate) fn shown_key(key: &[u8], sort_key: Option<&[u8]>, show: ShowSortKey) 
         Some(sort_key) => format!("{} / {}", shown(key), shown(show(sort_key).as_bytes())),
         None => shown(key),
     }
+}
+
+/// Identifies a key, which [`shown_key`] may cut short.
+pub(crate) fn key_hash(key: &[u8], sort_key: Option<&[u8]>) -> u64 {
+    let hash = xxh3_64(key);
+    sort_key.map_or(hash, |sort_key| xxh3_64_with_seed(sort_key, hash))
 }

@@ -23,10 +23,10 @@ pub(crate) mod testing;
 
 pub use call::{Call, Command, DataType, Object, Op, Reply};
 pub(crate) use call_text::CallText;
+pub(crate) use client::application::Cause;
 pub use client::application::{
     Application, Exchange, Exit, Finding, FindingKind, Findings, FoundWrite, Gap, Phase, Step,
 };
-pub(crate) use client::application::{LATE_WRITE, OTHER_TYPE};
 pub use client::{
     Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError,
     Request, WanSample,

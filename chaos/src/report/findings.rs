@@ -25,7 +25,7 @@ pub(super) fn cells(history: &History, write: &FoundWrite) -> [String; 5] {
 /// One table's findings of one kind with their remedy, and at most so many keys.
 pub(crate) fn findings_text(history: &History, findings: &Findings, keys: usize) -> String {
     let mut lines = vec![findings.title()];
-    for Finding { key, reason, writes } in findings.examples.iter().take(keys) {
+    for Finding { key, reason, writes, .. } in findings.examples.iter().take(keys) {
         lines.push(format!("  key {key}{}{reason}", if reason.is_empty() { "" } else { ": " }));
         for write in writes {
             let [fate, dc, time, faults, value] = cells(history, write);

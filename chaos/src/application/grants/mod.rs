@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::release::{Events, Proof};
 use super::journal::{Effect, Journal, Note, Sender, Timeline};
-use super::{ADVICE, ShowSortKey, shown, shown_key};
+use super::{ADVICE, ShowSortKey, key_hash, shown, shown_key};
 use crate::history::{Finding, FindingKind, Findings, FoundWrite, Gap};
 
 /// The memory for writes. Later ones are not compared.
@@ -565,6 +565,8 @@ fn describe(row: &Row, pair: [&Event; 2], context: &Context<'_>) -> Finding {
     };
     Finding {
         key: shown_key(&row.key, row.sort_key.as_deref(), context.show_sort_key),
+        key_hash: key_hash(&row.key, row.sort_key.as_deref()),
+        cause: None,
         reason: reason.to_owned(),
         writes: pair.map(write).into(),
     }

@@ -35,7 +35,8 @@ pub(crate) use self::timeline::Timeline;
 pub(super) use self::truncations::Emptied;
 use self::truncations::Truncations;
 use super::grants::{Attempt, Fate, Row};
-use crate::history::{Finding, FindingKind, FoundWrite, Gap};
+use super::key_hash;
+use crate::history::{Cause, Finding, FindingKind, FoundWrite, Gap};
 
 /// The memory for writes and reads. Later ones are not recorded.
 const MAX_BYTES: usize = 256 << 20;
@@ -103,9 +104,20 @@ impl Damage {
         reason: &str,
         writes: [FoundWrite; 2],
     ) -> Self {
-        let finding = Finding { key: String::new(), reason: reason.into(), writes: writes.into() };
+        let finding = Finding {
+            key: String::new(),
+            key_hash: key_hash(&row.key, row.sort_key.as_deref()),
+            cause: None,
+            reason: reason.into(),
+            writes: writes.into(),
+        };
         let key = (row.key.clone(), row.sort_key.clone());
         Self { table: row.table.clone(), key, kind, loss, finding }
+    }
+
+    fn caused_by(mut self, cause: Option<Cause>) -> Self {
+        self.finding.cause = cause;
+        self
     }
 }
 

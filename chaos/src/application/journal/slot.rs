@@ -15,13 +15,15 @@ use super::failover::Failovers;
 use super::{
     Adds, Damage, Effect, Entry, Journal, Key, Loss, Removal, Row, Sight, Suspect, Timeline,
 };
-use crate::history::{FindingKind, LATE_WRITE};
+use crate::history::{Cause, FindingKind};
 
 /// What the first of two concurrent writes does to the second, if it wins.
 type Harm<'a> = &'a dyn Fn(&Entry, &Entry) -> Loss;
 
 const LOST_UPDATE: &str = "both clients read the key and then wrote the same value, so one of \
     the two updates was lost";
+const LATE_WRITE: &str = "a write that its client had already retried arrived late, and replaced \
+    that client's newer write";
 const MISSED_WRITE: &str = "the delete had not seen an earlier write, which brought the key back";
 const BUILT_ON_DELETED: &str = "a later write built on the value that had already been deleted";
 
@@ -132,13 +134,14 @@ impl<'a> Slot<'a> {
     /// The most serious lost write, and the most serious undone delete.
     pub(super) fn damage(self) -> impl Iterator<Item = Damage> {
         let timeline = self.timeline;
-        let lost = self.lost_write().map(|((loss, mut lost, mut winner), reason)| {
+        let lost = self.lost_write().map(|((loss, mut lost, mut winner), reason, cause)| {
             if timeline.ran_after(lost, winner) {
                 (lost, winner) = (winner, lost);
             }
             let writes = [winner.found("won", timeline), lost.found("discarded", timeline)];
             let loss = loss.min(self.journal.unless_blind([lost, winner], timeline));
             Damage::new(self.row, FindingKind::DiscardedWrites, loss, reason, writes)
+                .caused_by(cause)
         });
         let undone = self.undone_delete().map(|((loss, delete, write), reason)| {
             let writes = [write.found("survived", timeline), delete.found("undone", timeline)];
@@ -157,15 +160,21 @@ impl<'a> Slot<'a> {
         }
     }
 
-    fn lost_write(&self) -> Option<(Suspect<'a>, &'static str)> {
+    fn lost_write(&self) -> Option<(Suspect<'a>, &'static str, Option<Cause>)> {
         let (late, other) = match self.table.has_siblings {
             _ if self.table.has_lattice => return None,
             true => (None, None),
             false => (self.late_write(), self.unrecorded().and_then(|it| it.discarded())),
         };
         let equal = self.worst(&|winner, lost| self.lost_update(winner, lost));
-        let all = [(equal, LOST_UPDATE), (other, ""), (late, LATE_WRITE)].into_iter();
-        all.filter_map(|(suspect, reason)| Some((suspect?, reason))).max_by_key(|it| it.0.0)
+        let all = [
+            (equal, LOST_UPDATE, None),
+            (other, "", None),
+            (late, LATE_WRITE, Some(Cause::LateWrite)),
+        ];
+        all.into_iter()
+            .filter_map(|(it, reason, cause)| Some((it?, reason, cause)))
+            .max_by_key(|it| it.0.0)
     }
 
     /// Whether a write removes the earlier ones that it has not seen. `None` if that is not known.

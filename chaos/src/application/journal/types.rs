@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Adds, Damage, Effect, Entry, Journal, Loss, Row, Suspect, Timeline, Type, Unrecorded};
-use crate::history::{FindingKind, OTHER_TYPE};
+use crate::history::{Cause, FindingKind};
+
+const OTHER_TYPE: &str = "the two writes have different types, and one hides the other";
 
 /// A write of a key, and the field or member that it changes.
 type Write<'a> = (Option<&'a [u8]>, &'a Entry);
@@ -24,7 +26,8 @@ pub(super) fn hidden(
         let (field, (loss, lost, winner)) = Key { journal, table, timeline, writes }.worst()?;
         let row = Row { sort_key: field.map(<[u8]>::to_vec), ..rows[0].0.clone() };
         let writes = [winner.found("won", timeline), lost.found("discarded", timeline)];
-        Some(Damage::new(&row, FindingKind::DiscardedWrites, loss, OTHER_TYPE, writes))
+        let damage = Damage::new(&row, FindingKind::DiscardedWrites, loss, OTHER_TYPE, writes);
+        Some(damage.caused_by(Some(Cause::OtherType)))
     });
     keys.collect()
 }

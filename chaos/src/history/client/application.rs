@@ -237,23 +237,29 @@ impl FindingKind {
     }
 }
 
-pub(crate) const LATE_WRITE: &str = "a write that its client had already retried arrived late, and \
-    replaced that client's newer write";
-pub(crate) const OTHER_TYPE: &str = "the two writes have different types, and one hides the other";
+/// A way in which damage came about, against which the remedy of its kind does not help.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Cause {
+    LateWrite,
+    OtherType,
+}
 
-/// The reasons of findings against which the remedy of their kind does not help, with their own.
-const REMEDIES: [(&str, &str); 2] = [
-    (
-        LATE_WRITE,
-        "A request that timed out can still arrive. Make a late write fail with a condition on the \
-         key's version or with `WATCH`, or retry it with its write id in the same datacenter \
-         before you write the key again. The Redis protocol has no write ids.",
-    ),
-    (
-        OTHER_TYPE,
-        "Use each key and field with one data type, and assign only numbers to a counter.",
-    ),
-];
+impl Cause {
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::LateWrite => {
+                "A request that timed out can still arrive. Make a late write fail with a \
+                 condition on the key's version or with `WATCH`, or retry it with its write id in \
+                 the same datacenter before you write the key again. The Redis protocol has no \
+                 write ids."
+            }
+            Self::OtherType => {
+                "Use each key and field with one data type, and assign only numbers to a counter."
+            }
+        }
+    }
+}
 
 /// The keys of one table that have one kind of finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -278,8 +284,8 @@ impl Findings {
     }
 
     pub(crate) fn add(&mut self, finding: Finding) {
-        // Several searches can find the same key. One that is cut short may be another.
-        if !finding.key.contains('…') && self.examples.iter().any(|it| it.key == finding.key) {
+        // Several searches can find the same key.
+        if self.examples.iter().any(|it| it.key_hash == finding.key_hash) {
             return;
         }
         self.keys += 1;
@@ -290,11 +296,9 @@ impl Findings {
 
     /// What to change in the application, for each of the ways in which the damage came about.
     pub(crate) fn remedy(&self) -> String {
-        let of =
-            |finding: &Finding| REMEDIES.iter().position(|it| finding.reason.starts_with(it.0));
-        let mut found = BTreeSet::from_iter(self.examples.iter().map(of));
+        let mut found = BTreeSet::from_iter(self.examples.iter().map(|it| it.cause));
         found.extend(self.examples.is_empty().then_some(None));
-        let text = |at: Option<usize>| at.map_or(self.kind.remedy(), |at| REMEDIES[at].1);
+        let text = |cause: Option<Cause>| cause.map_or(self.kind.remedy(), Cause::remedy);
         Vec::from_iter(found.into_iter().map(text)).join(" ")
     }
 
@@ -314,6 +318,11 @@ impl Findings {
 pub struct Finding {
     /// The key, followed by the sort key of an item.
     pub key: String,
+    /// Tells apart keys that look the same when shortened. Only the run itself needs that.
+    #[serde(skip)]
+    pub(crate) key_hash: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cause: Option<Cause>,
     /// The merge function and its error, the condition that was granted twice, or how the damage came about.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
@@ -363,12 +372,25 @@ impl Gap {
 mod tests {
     use super::*;
 
+    fn finding(key_hash: u64, cause: Option<Cause>) -> Finding {
+        Finding { key: "k…".into(), key_hash, cause, reason: String::new(), writes: Vec::new() }
+    }
+
+    #[test]
+    fn a_key_counts_once_however_it_is_shown() {
+        let mut findings = Findings::new(FindingKind::DiscardedWrites, "a.t");
+        [1, 2, 1].into_iter().for_each(|hash| findings.add(finding(hash, None)));
+        assert_eq!(findings.keys, 2);
+    }
+
     #[test]
     fn a_late_write_has_its_own_remedy() {
         let mut findings = Findings::new(FindingKind::DiscardedWrites, "a.t");
-        let remedies = [LATE_WRITE, ""].map(|reason| {
-            findings.add(Finding { key: reason.into(), reason: reason.into(), writes: Vec::new() });
-            ["late write", "merge function"].map(|it| findings.remedy().contains(it))
+        let remedies = [(1, Some(Cause::LateWrite)), (2, None)].map(|(hash, cause)| {
+            findings.add(finding(hash, cause));
+            let saved = serde_json::to_string(&findings).unwrap();
+            let remedy = serde_json::from_str::<Findings>(&saved).unwrap().remedy();
+            ["late write", "merge function"].map(|it| remedy.contains(it))
         });
         assert_eq!(remedies, [[true, false], [true, true]]);
     }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use meridian_client::operations::Conflict;
 use meridian_types::TableDef;
 
-use crate::application::{Key, shown};
+use crate::application::{Key, key_hash, shown};
 use crate::history::{Finding, FindingKind, FoundWrite};
 use crate::live::Start;
 
@@ -66,5 +66,7 @@ pub(super) fn finding(
             .trim_end()
             .to_owned();
     }
-    (kind, Finding { key, reason, writes: all })
+    let (whole, sort_key) = key_of(conflict);
+    let key_hash = key_hash(&whole, sort_key.as_deref());
+    (kind, Finding { key, key_hash, cause: None, reason, writes: all })
 }

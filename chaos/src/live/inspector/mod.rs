@@ -354,10 +354,11 @@ impl<'a> Inspector<'a> {
     }
 
     /// Adds a lost write that left no record to the finding about the recorded ones of its key.
-    fn complete(&self, Damage { table, key, kind, finding, .. }: Damage) {
-        let (key, all) = (self.shown(&key), &mut self.found.lock().findings);
+    fn complete(&self, Damage { table, kind, finding, .. }: Damage) {
+        let all = &mut self.found.lock().findings;
         let all = all.iter_mut().filter(|it| it.kind == kind && it.table == table);
-        let Some(known) = all.flat_map(|it| &mut it.examples).find(|it| it.key == key) else {
+        let mut examples = all.flat_map(|it| &mut it.examples);
+        let Some(known) = examples.find(|it| it.key_hash == finding.key_hash) else {
             return;
         };
         let is_new = |write: &FoundWrite| {
@@ -369,6 +370,7 @@ impl<'a> Inspector<'a> {
         if new.iter().any(|it| it.fate == "discarded") {
             // Both lists begin with the latest writes.
             known.writes.splice(1..1, new);
+            known.cause = finding.cause.or(known.cause);
             known.reason = format!("{} {}", finding.reason, known.reason).trim().to_owned();
         }
     }
