@@ -214,3 +214,44 @@ fn may_hold_count(value: &[u8]) -> bool {
         || words.any(|word| !word.is_empty() && word.iter().all(u8::is_ascii_digit))
         || value.iter().any(|it| it.is_ascii_control() && !it.is_ascii_whitespace())
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use meridian_crdt::typed::list::{Positions, Side};
+    use meridian_crdt::typed::{Kind, Part, Subkey, bounded, stream};
+    use meridian_types::{Hlc, NodeId};
+
+    use super::Type;
+
+    /// The nodes show the type whose row comes first.
+    #[test]
+    fn types_have_the_order_of_their_rows() {
+        let pushed = Positions::new(Hlc(1), NodeId(1)).pushed(Side::Left, 0);
+        let mut rows = vec![
+            (bounded::subkey().to_bytes(), Type::Bounded),
+            (Subkey::of_list(stream::HEADER).to_bytes(), Type::Stream),
+            (Subkey::of_list(pushed).to_bytes(), Type::List),
+        ];
+        rows.extend(Kind::ALL.map(|kind| {
+            let of = match kind {
+                Kind::Value => Type::Value,
+                Kind::MvRegister => Type::Register,
+                Kind::Flag => Type::Flag,
+                Kind::GCounter => Type::GrowOnlyCounter,
+                Kind::Set => Type::Set,
+                Kind::GSet => Type::GrowOnlySet,
+                Kind::Map => Type::Map,
+                Kind::SortedSet => Type::SortedSet,
+                Kind::HyperLogLog => Type::HyperLogLog,
+            };
+            let row = match kind {
+                Kind::Map => Subkey::head(Some(Bytes::new())),
+                _ => Subkey { field: None, part: Part::Row(kind, Bytes::new()) },
+            };
+            (row.to_bytes(), of)
+        }));
+        rows.sort();
+        assert!(rows.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1), "{rows:?}");
+    }
+}
