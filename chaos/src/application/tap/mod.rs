@@ -8,6 +8,7 @@ mod http1;
 mod http2;
 mod message;
 mod resp;
+mod resp_commands;
 mod resp_frame;
 mod resp_notes;
 mod rest;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use meridian_types::ConsistencyLevel;
 
+use super::resp_commands::{Class, changes_nothing};
 use super::resp_frame::{Frame, Parser, number};
-use super::resp_notes::{self, REFUSABLE};
-use super::{Decoder, Intent, Outcome, Pending, Scope, Unreadable, name};
+use super::{Decoder, Intent, Outcome, Pending, Scope, Unreadable, name, resp_notes};
 use crate::application::grants::{Row, State, Ttl, Write};
 use crate::application::journal::{Again, Effect, Emptied, Note, Removal};
 
@@ -20,51 +20,6 @@ const MAX_READS: usize = 64;
 
 /// The most tables that the unanswered commands of a connection may have gone to.
 const MAX_TABLES: usize = 16;
-
-/// Commands whose reply is empty only if the key or field that they name is absent.
-const WHOLE_READS: &str = "GET MGET GETEX EXISTS TYPE TTL PTTL MERIDIAN.GET HGET HMGET HGETALL \
-    HEXISTS ZSCORE SISMEMBER";
-
-/// Commands that assign a string, and that [`Connection::set`] decodes.
-const SETS: &str = "SET MERIDIAN.SET SETNX";
-
-/// Commands that read fields of a hash in a way that is not compared.
-const OTHER_FIELD_READS: &str = "HMGET HGETALL HEXISTS HKEYS HVALS HLEN HSTRLEN HSCAN HRANDFIELD";
-
-/// Commands that change no key, and whose reply shows whether they found anything.
-const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
-    SCAN HGET HMGET HGETALL HEXISTS HLEN SMEMBERS SISMEMBER SCARD LRANGE LLEN ZRANGE ZSCORE \
-    MERIDIAN.GET PING ECHO AUTH HELLO CLIENT SCRIPT PUBLISH INFO TIME HKEYS HVALS ZCARD ZCOUNT \
-    ZRANGEBYSCORE EVAL_RO EVALSHA_RO";
-
-/// Commands that read several keys.
-const SEVERAL_READS: &str = "MGET SDIFF SINTER SUNION SINTERCARD ZDIFF ZINTER ZUNION ZINTERCARD \
-    PFCOUNT XREAD";
-
-/// The remaining commands that change no key.
-const OTHER_READS: &str = "BITCOUNT BITFIELD_RO BITPOS GETBIT SUBSTR LINDEX LPOS SMISMEMBER \
-    SRANDMEMBER SSCAN SORT_RO TOUCH MEMORY OBJECT MERIDIAN.BGET MERIDIAN.BINFO XINFO XLEN XPENDING \
-    XRANGE XREVRANGE ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGEBYLEX ZRANK ZREVRANGE ZREVRANGEBYLEX \
-    ZREVRANGEBYSCORE ZREVRANK ZSCAN WATCH";
-
-/// Commands whose reply tells whether they wrote, which is not looked up in a transaction.
-const UNSURE_IF_QUEUED: &str = "SMOVE MOVE GETDEL LPUSHX RPUSHX LINSERT";
-
-/// Commands whose keys are not just their first argument.
-pub(super) const SEVERAL_KEYS: &str =
-    "DEL UNLINK MSET MSETNX RENAME RENAMENX COPY EVAL EVALSHA MERIDIAN.FIELD MOVE SMOVE";
-
-/// Commands whose first argument is no key.
-const KEYLESS: &str = "SELECT CONSISTENCY AUTH HELLO CLIENT PING ECHO INFO SCRIPT CONFIG COMMAND \
-    ASKING CLUSTER DBSIZE DISCARD EXEC LATENCY MERIDIAN.FAULTS MERIDIAN.ORDER MULTI PUBSUB \
-    RANDOMKEY READONLY READWRITE ROLE SESSION SLOWLOG UNWATCH WAIT WAITAOF";
-
-/// Commands after which replies no longer match commands one to one.
-const STREAMING: &str = "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE MONITOR";
-
-/// The commands besides [`READS`] that such a connection may send without leaving a gap.
-const WHILE_STREAMING: &str =
-    "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE SPUBLISH QUIT RESET";
 
 /// Subcommands of `CLIENT` that libraries try on each connection, and whose errors they ignore.
 const HANDSHAKE: &str = "SETINFO MAINT_NOTIFICATIONS";
@@ -133,12 +88,6 @@ pub(super) fn is_one_of(list: &str, command: &str) -> bool {
     list.split(' ').any(|it| it == command)
 }
 
-/// Whether a command is known to leave all keys as they are.
-pub(super) fn changes_nothing(command: &str) -> bool {
-    let lists = [READS, OTHER_FIELD_READS, SEVERAL_READS, OTHER_READS, KEYLESS, WHILE_STREAMING];
-    lists.iter().any(|list| is_one_of(list, command))
-}
-
 /// The table that `SELECT` or `MOVE` names.
 pub(super) fn database(name: &[u8]) -> String {
     number(name).map_or_else(|| String::from_utf8_lossy(name).into(), |it| format!("redis.db{it}"))
@@ -155,13 +104,13 @@ impl Connection {
         let has = |option: &str| {
             arguments.iter().skip(2).any(|it| it.eq_ignore_ascii_case(option.as_bytes()))
         };
-        let is_set = is_one_of(SETS, command);
+        let is_set = Class::Sets.has(command);
         let is_conditional = command.ends_with("NX") || is_set && (has("NX") || has("XX"));
         let is_unknown = match frame.is_cut {
             true => !resp_notes::only_adds(command),
             // The reply to `EXEC` is not searched for the result of each command.
             false => {
-                self.queued.is_some() && (is_conditional || is_one_of(UNSURE_IF_QUEUED, command))
+                self.queued.is_some() && (is_conditional || Class::UnsureIfQueued.has(command))
             }
         };
         let notes = match (command, arguments) {
@@ -198,12 +147,12 @@ impl Connection {
     /// The keys and fields that a command may return.
     fn reads(&self, command: &str, arguments: &[Vec<u8>]) -> Vec<Row> {
         match (command, arguments) {
-            _ if is_one_of(KEYLESS, command) => Vec::new(),
+            _ if Class::Keyless.has(command) => Vec::new(),
             ("HGET" | "HMGET" | "HEXISTS" | "ZSCORE" | "SISMEMBER", [key, fields @ ..]) => {
                 fields.iter().map(|field| self.row(key).item(field)).collect()
             }
             _ => {
-                let has_several = is_one_of(SEVERAL_READS, command) || command.starts_with("EVAL");
+                let has_several = Class::ReadsSeveral.has(command) || command.starts_with("EVAL");
                 let keys = if has_several { MAX_KEYS } else { 1 };
                 arguments.iter().take(keys).map(|key| self.row(key)).collect()
             }
@@ -233,7 +182,7 @@ impl Connection {
         let arguments = frame.parts.get(1..).unwrap_or_default();
         if let [key, ..] = arguments
             && self.queued.is_none()
-            && is_one_of(OTHER_FIELD_READS, command)
+            && Class::FieldsRead.has(command)
         {
             self.note_read(&self.row(key), None);
         }
@@ -270,7 +219,7 @@ impl Connection {
             }
             ("MGET" | "HMGET", _) => return (Vec::new(), Reply::EachValue),
             ("MERIDIAN.GET", _) => return (Vec::new(), Reply::Siblings),
-            _ if is_one_of(READS, command) => return (Vec::new(), Reply::Contents),
+            _ if Class::Read.has(command) => return (Vec::new(), Reply::Contents),
             _ if changes_nothing(command) => {}
             _ => {
                 let (mut writes, reply) = self.writes(command, frame, notes);
@@ -345,10 +294,10 @@ impl Connection {
             ("MERIDIAN.DEL", [key, _, ..]) => vec![change(key)],
             _ if !noted.is_empty() => noted,
             ("FLUSHDB" | "FLUSHALL", _) => vec![Write::default()],
-            _ if is_cut && (arguments.is_empty() || is_one_of(SEVERAL_KEYS, command)) => {
+            _ if is_cut && (arguments.is_empty() || Class::SeveralKeys.has(command)) => {
                 vec![Write::default()]
             }
-            _ if is_one_of(SEVERAL_KEYS, command) => arguments.iter().map(change).collect(),
+            _ if Class::SeveralKeys.has(command) => arguments.iter().map(change).collect(),
             _ => arguments.iter().take(1).map(change).collect(),
         };
         let reply = match command {
@@ -359,7 +308,7 @@ impl Connection {
             _ if matches!(notes, [(_, Effect::Remove(Removal::IfFound)), ..]) => {
                 Reply::Deleted(notes.len())
             }
-            _ if is_one_of(REFUSABLE, command) => Reply::Applied,
+            _ if Class::Refusable.has(command) => Reply::Applied,
             _ => Reply::Success,
         };
         (writes, reply)
@@ -482,16 +431,15 @@ impl Decoder for Connection {
             let Some(command) = frame.parts.first() else { continue };
             let command = String::from_utf8_lossy(command).to_ascii_uppercase();
             if self.is_streaming {
-                let is_harmless =
-                    is_one_of(READS, &command) || is_one_of(WHILE_STREAMING, &command);
+                let is_harmless = Class::Read.has(&command) || Class::WhileStreaming.has(&command);
                 is_harmless.then_some(()).ok_or(Unreadable)?;
                 continue;
             }
-            self.is_streaming = is_one_of(STREAMING, &command);
+            self.is_streaming = Class::Streams.has(&command);
             let notes = self.notes(&command, &frame, pending);
             let (writes, reply) = self.read(&command, &frame, &notes);
             // Any command that neither assigns nor removes may return what its key holds.
-            let is_read = !is_one_of(SETS, &command)
+            let is_read = !Class::Sets.has(&command)
                 && notes.iter().all(|(_, effect)| effect.is_update())
                 && writes.iter().all(|it| it.effect.is_none());
             let reads = match is_read || command == "GETEX" {
@@ -500,8 +448,8 @@ impl Decoder for Connection {
             };
             let scope = match &*command {
                 _ if self.queued.is_some() || command.starts_with("EVAL") => Scope::Unknown,
-                _ if is_one_of(WHOLE_READS, &command) => Scope::Whole,
-                _ if is_one_of(READS, &command) => Scope::Part,
+                _ if Class::WholeRead.has(&command) => Scope::Whole,
+                _ if Class::Read.has(&command) => Scope::Part,
                 _ => Scope::Unknown,
             };
             let (notes, level) = (self.unless_queued(notes), self.level);

@@ -1,62 +1,19 @@
 //! What Redis commands assign, remove, update and decide, for the journal.
 //!
-//! A command that is not listed here may do anything to any key.
+//! A command that is neither matched here nor has a [`Class`] may do anything to any key.
 
 use std::time::Duration;
 
-use super::resp::{SEVERAL_KEYS, changes_nothing, database, is_one_of};
+use super::resp::{database, is_one_of};
+use super::resp_commands::{Class, changes_nothing, may_apply_again};
 use super::resp_frame::number;
 use super::script::{Reach, Scripts};
 use crate::application::grants::{Row, until};
 use crate::application::journal::{Adds, Again, Effect, Note, Removal, Type};
 
-/// Commands that change nothing if they reply with null or 0.
-pub(super) const REFUSABLE: &str = "LPOP RPOP LMOVE RPOPLPUSH SMOVE BLPOP BRPOP BLMOVE \
-    BRPOPLPUSH BZPOPMIN BZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP XREADGROUP GETDEL RENAMENX COPY \
-    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST LPUSHX RPUSHX PFADD MOVE LINSERT XADD";
-
-/// Commands that hand a part of their first key to one client only.
-const TAKING: &str = "LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH BLMOVE BRPOPLPUSH";
-
-/// Commands that remove parts of their key without naming them as members.
-const TRIMMING: &str = "LREM LTRIM XDEL XTRIM ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE";
-
-/// Commands that change their first key in a way that is not modelled.
-const STORING: &str = "ZADD LSET PFMERGE XSETID SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE \
-    ZINTERSTORE ZUNIONSTORE ZRANGESTORE";
-
-/// Commands besides [`ADDING`] that [`updates`] describes in full.
-const MERGING: &str = "HINCRBY HINCRBYFLOAT ZINCRBY SADD PFADD LINSERT MERIDIAN.BINCRBY \
-    MERIDIAN.BDECRBY";
-
-/// Commands that set a deadline, and delete their key if it has passed.
-const EXPIRING: &str = "EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
-
-/// Commands that change a part of a string by writing all of it.
-const REWRITING: &str = "APPEND SETRANGE SETBIT BITFIELD";
-
-/// Commands that add to their key each time that they run.
-const ADDING: &str = "INCR DECR INCRBY DECRBY INCRBYFLOAT LPUSH RPUSH LPUSHX RPUSHX";
-
-/// Other commands that change their first key each time.
-const STEPPING: &str = "APPEND LINSERT LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH \
-    MERIDIAN.BINCRBY MERIDIAN.BDECRBY";
-
-/// Pops that have most often done nothing when their connection breaks.
-const BLOCKING: &str = "BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX";
-
-/// Commands that [`updates`] judges by their arguments.
-const DEPENDING: &str = "HINCRBY HINCRBYFLOAT ZINCRBY XADD BITFIELD LREM LTRIM ZREMRANGEBYRANK \
-    LMPOP ZMPOP";
-
-/// Whether a second run of a command may change its key again.
-pub(super) fn may_apply_again(command: &str) -> bool {
-    [ADDING, STEPPING, BLOCKING, DEPENDING].iter().any(|list| is_one_of(list, command))
-}
-
 /// Whether the further arguments of a long command make no difference to its notes.
 pub(super) fn only_adds(command: &str) -> bool {
-    is_one_of(ADDING, command) || is_one_of("PFADD XADD", command)
+    Class::Adds.has(command) || is_one_of("PFADD XADD", command)
 }
 
 /// The type that a command's assignments and additions have.
@@ -89,7 +46,7 @@ pub(super) fn updates(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<
         |key: &[u8], again| vec![(Some(Row::new(table, key)), Effect::step(&text(rest), again))];
     let row = || Row::new(table, key);
     match (command, rest) {
-        _ if is_one_of(ADDING, command) || command == "LINSERT" => add(row(), Applies),
+        _ if Class::Adds.has(command) || command == "LINSERT" => add(row(), Applies),
         ("LMOVE" | "RPOPLPUSH", [to, ..]) => {
             [step(key, Applies), add(Row::new(table, to), Nothing)].concat()
         }
@@ -100,8 +57,8 @@ pub(super) fn updates(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<
         ("MERIDIAN.BINCRBY" | "MERIDIAN.BDECRBY", _) => {
             vec![(Some(row()), Effect::bounded(&text(rest)))]
         }
-        _ if is_one_of(STEPPING, command) => step(key, Applies),
-        _ if is_one_of(BLOCKING, command) => step(key, Unknown),
+        _ if Class::Steps.has(command) => step(key, Applies),
+        _ if Class::Blocks.has(command) => step(key, Unknown),
         ("HINCRBY" | "HINCRBYFLOAT", [name, _]) | ("ZINCRBY", [_, name]) => {
             add(row().item(name), Applies)
         }
@@ -138,7 +95,7 @@ pub(super) fn updates(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<
 }
 
 fn adds_to_field(verb: &str) -> bool {
-    is_one_of(ADDING, verb) || is_one_of(MERGING, verb)
+    Class::Adds.has(verb) || Class::Merges.has(verb)
 }
 
 /// Whether a range of indexes is the first or the last so many elements.
@@ -178,7 +135,7 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
             keys.iter().map(|key| on(key, Effect::Remove(Removal::IfFound))).collect()
         }
         ("MERIDIAN.DEL", [key, ..]) => vec![on(key, Effect::Remove(Removal::IfFound))],
-        (_, [key, time]) if is_one_of(EXPIRING, command) && !is_in_future(command, time) => {
+        (_, [key, time]) if Class::Expires.has(command) && !is_in_future(command, time) => {
             vec![on(key, Effect::Remove(Removal::IfFound))]
         }
         ("MSET", pairs) => {
@@ -196,7 +153,7 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
             names.iter().map(|name| field(key, name, None)).collect()
         }
         ("PERSIST", [key]) => vec![on(key, Effect::Expire(None))],
-        (_, [key, time, ..]) if is_one_of(EXPIRING, command) => {
+        (_, [key, time, ..]) if Class::Expires.has(command) => {
             vec![on(key, Effect::expire(ttl(command, time).or(Some(Duration::ZERO))))]
         }
         ("GETEX", [key, unit, time @ ..]) => {
@@ -224,7 +181,7 @@ fn indirect(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
     let pop = |keys| Effect::pop(None, removal).into_iter().flat_map(|it| each(keys, it)).collect();
     match (command, arguments) {
         ("BITFIELD", _) if find("SET").or(find("INCRBY")).is_none() => Vec::new(),
-        (_, [key, rest @ ..]) if is_one_of(REWRITING, command) => {
+        (_, [key, rest @ ..]) if Class::Rewrites.has(command) => {
             vec![on(key, Effect::rewrite(&described(command, rest), None))]
         }
         ("SMOVE", [from, to, _]) if from == to => vec![on(from, Effect::Decide)],
@@ -240,7 +197,7 @@ fn indirect(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
             let to = after("DB").map_or_else(|| table.to_owned(), |it| database(it));
             vec![(Some(Row::new(&to, key)), Effect::Unknown)]
         }
-        (_, [key, ..]) if is_one_of(STORING, command) => vec![on(key, Effect::Unknown)],
+        (_, [key, ..]) if Class::Stores.has(command) => vec![on(key, Effect::Unknown)],
         ("BITOP" | "XGROUP", [_, rest @ ..]) => each(&rest[..rest.len().min(1)], Effect::Unknown),
         ("SORT", _) => Vec::from_iter(after("STORE").map(|key| on(key, Effect::Unknown))),
         ("MERIDIAN.FIELD", [_, verb, key, ..]) => {
@@ -251,17 +208,17 @@ fn indirect(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
         ("RENAME" | "RENAMENX", keys) => each(keys, Effect::Unknown),
         ("XCLAIM" | "XAUTOCLAIM", [key, ..]) => vec![on(key, Effect::Decide)],
         ("XADD", _) if find("MAXLEN").or(find("MINID")).is_none() => Vec::new(),
-        (_, [key, ..]) if is_one_of(TRIMMING, command) || command == "XADD" => {
+        (_, [key, ..]) if Class::Trims.has(command) || command == "XADD" => {
             vec![on(key, Effect::Remove(Removal::Partial))]
         }
-        (_, [_, ..]) if is_one_of(TAKING, command) => pop(&arguments[..1]),
+        (_, [_, ..]) if Class::Takes.has(command) => pop(&arguments[..1]),
         ("BLPOP" | "BRPOP" | "BZPOPMIN" | "BZPOPMAX", [keys @ .., _]) => pop(keys),
         ("LMPOP" | "ZMPOP", keys) | ("BLMPOP" | "BZMPOP", [_, keys @ ..]) => pop(counted(keys)),
         ("XREADGROUP", _) => {
             let streams = arguments.rsplit(|it| it.eq_ignore_ascii_case(b"STREAMS")).next();
             each(streams.map_or(&[][..], |it| &it[..it.len() / 2]), Effect::Decide)
         }
-        _ if is_one_of(ADDING, command) || is_one_of(MERGING, command) => Vec::new(),
+        _ if Class::Adds.has(command) || Class::Merges.has(command) => Vec::new(),
         // Acknowledgements merge, and the journal follows truncations separately.
         ("GETEX" | "XACK" | "FLUSHDB" | "FLUSHALL", _) => Vec::new(),
         _ => vec![(None, Effect::Unknown)],
@@ -275,7 +232,7 @@ pub(super) fn unknown(
     arguments: &[Vec<u8>],
     is_cut: bool,
 ) -> Vec<Note> {
-    let has_several = is_one_of(SEVERAL_KEYS, command);
+    let has_several = Class::SeveralKeys.has(command);
     let step = match command {
         "MSETNX" => 2,
         _ if has_several => 1,

@@ -2,14 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::resp::{SEVERAL_KEYS, changes_nothing, is_one_of};
-use super::resp_notes::may_apply_again;
+use super::resp_commands::{Class, changes_nothing, may_apply_again};
 
 /// The most scripts that are remembered. A further one may write any key.
 const MAX_SCRIPTS: usize = 10_000;
-
-/// Commands that write a second key, besides those of [`SEVERAL_KEYS`].
-const MOVING: &str = "LMOVE RPOPLPUSH BITOP LMPOP ZMPOP XREADGROUP SORT";
 
 /// What a script can write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +69,7 @@ fn call(command: &str, arguments: &[&str], script: &[&str]) -> Reach {
         [",", name, end, ..] if is_declared_key(name, script) => end,
         _ => return Reach::AnyKey,
     };
-    let has_more_keys = is_one_of(SEVERAL_KEYS, &command) || is_one_of(MOVING, &command);
+    let has_more_keys = Class::SeveralKeys.has(&command) || Class::Moves.has(&command);
     if *end == ")" || *end == "," && !has_more_keys { Reach::DeclaredKeys } else { Reach::AnyKey }
 }
 
