@@ -210,6 +210,17 @@ async fn equal_new_documents_may_each_hold_the_first_increment_of_a_count() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_process_may_start_a_count_in_each_datacenter_where_it_read_the_key() {
+    let cases = [
+        ("11 us 1 GET k!$-1, SET k 1; 12 eu 1 GET k!$-1, SET k 1", DOUBT),
+        ("11 us 1 GET k!$-1; 11.5 eu 1 GET k!$-1; 12 us 1 SET k [1]; 13 eu 1 SET k [1]", DOUBT),
+        ("11 us 1 GET k!$-1, SET k 1; 12 eu 1 SET k 1", PASS),
+        ("11 us 1 GET k!$-1, SET k a; 12 eu 1 GET k!$-1, SET k a", PASS),
+    ];
+    assert_verdicts(&[true, false], &cases).await;
+}
+
 /// Compares the verdicts on undone deletes for a typed, an `lww` and a merging table.
 async fn assert_deletes(cases: &[(&str, [&str; 3])]) {
     let mut wrong = Vec::new();

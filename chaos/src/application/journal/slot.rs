@@ -323,25 +323,29 @@ impl<'a> Slot<'a> {
             },
             _ => return Loss::Harmless,
         };
-        let any = |write| self.follows_read(write, |_, _| true).max(self.starts_count(write));
+        let basis = |write, counts: &dyn Fn(Reader, Instant) -> bool| {
+            self.follows_read(write, counts).max(self.starts_count(write, counts))
+        };
+        let any = |write| basis(write, &|_, _| true);
         if !second.has_process_of(first) {
             return most.min(any(first)).min(any(second));
         }
         // One process makes two updates only with a read for each.
         let is_near = |it: Reader| self.timeline.dc_of(it.node) == Some(self.timeline.dc(second));
-        let again = self.follows_read(second, |it, at| is_near(it) && at > first.attempt.ended);
-        let near = self.follows_read(second, |it, _| is_near(it));
-        let far = self.follows_read(first, |it, _| !is_near(it));
+        let again = basis(second, &|it, at| is_near(it) && at > first.attempt.ended);
+        let near = basis(second, &|it, _| is_near(it));
+        let far = basis(first, &|it, _| !is_near(it));
         most.min(again.min(any(first)).max(near.min(far)))
     }
 
     /// A number that is written to a missing key fills a cache, or is a counter's first increment.
     /// So does one inside a document.
-    fn starts_count(&self, write: &Entry) -> Loss {
+    fn starts_count(&self, write: &Entry, counts: impl Fn(Reader, Instant) -> bool) -> Loss {
         let may_count = matches!(write.effect, Effect::Assign { may_hold_count: true, .. });
         let clients = &self.journal.clients;
         let found_nothing = clients.reads_before(self.row, write).any(|(reader, at)| {
             matches!(reader.sight, Sight::Absent | Sight::Empty)
+                && counts(reader, at)
                 && clients.may_be_from(write, reader.process, at)
         });
         if may_count && found_nothing { Loss::UnknownCount } else { Loss::Harmless }
