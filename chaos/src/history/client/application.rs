@@ -200,10 +200,12 @@ impl FindingKind {
     pub fn remedy(self) -> &'static str {
         match self {
             Self::DiscardedWrites => {
-                "Give the table a merge function (policy `merge:NAME`), use a counter, set or map \
-                 of a `typed` table, or write each key in one datacenter with a condition. An \
-                 increment that is retried without its write id can count twice, and the Redis \
-                 protocol has no write ids."
+                "If both values matter, keep them in a table with a merge function (policy \
+                 `merge:NAME`), or as separate members or fields in a `typed` table. Merging two \
+                 totals still loses increments, so count with a `typed` table or the merge rule \
+                 `counter`. An increment that is retried without its write id can count twice, and \
+                 the Redis protocol has no write ids. If only one write may succeed, as with a \
+                 lock or a last item, give each a condition, and use `SERIAL` or one datacenter."
             }
             Self::UnresolvedSiblings => {
                 "Give the table a merge function (`meridian table alter --merge`), or merge the \
