@@ -376,7 +376,7 @@ impl GetMachine {
             Verdict::Met if !self.is_covered() => return self.ask_further(out),
             Verdict::Met => {}
         }
-        if self.has_outline() {
+        if self.outline().is_some() {
             match Completion::start(&self.versions, &self.readers, now, out) {
                 Some(completion) => self.state = State::Completing(Box::new(completion)),
                 None => self.reply_completed(false, out),
@@ -395,8 +395,8 @@ impl GetMachine {
         self.state = State::Repairing(Box::new(repair));
     }
 
-    fn has_outline(&self) -> bool {
-        self.versions.iter().any(|(_, version)| version.row.summary().is_some())
+    fn outline(&self) -> Option<&Row> {
+        self.versions.iter().map(|(_, version)| &version.row).find(|row| row.summary().is_some())
     }
 
     fn reply_completed(&mut self, is_met: bool, out: &mut GetActions) {
@@ -404,7 +404,7 @@ impl GetMachine {
             State::Completing(it) if is_met => {
                 (it.row, self.options.with_context.then_some(it.reader))
             }
-            _ => (Row::default(), None),
+            _ => (self.outline().cloned().unwrap_or_default(), None),
         };
         let policy = self.options.policy;
         let done = GetDone { row, reader, policy, differed: true, needs_rows: !is_met };
@@ -463,7 +463,7 @@ impl GetMachine {
 
     /// At ONE the client has its answer; if another replica answered too, both get the join.
     fn repair_afterwards(&mut self, out: &mut GetActions) {
-        if self.has_outline() {
+        if self.outline().is_some() {
             let now = self.options.deadline;
             Completion::start(&self.versions, &self.readers, now, out);
             return self.end(out);

@@ -127,6 +127,7 @@ pub struct GetDone {
     pub policy: ConflictPolicy,
     /// Whether the answers differed.
     pub differed: bool,
-    /// Set instead of a row if the outlines could not be joined: the read must be repeated without.
+    /// Set if the outlines could not be joined, so that the read must be repeated. `row` is then one
+    /// of them, and only tells the size of the whole row.
     pub needs_rows: bool,
 }

@@ -2,6 +2,7 @@
 //!
 //! Calls `coordinate`, `cache` and `command`.
 
+mod catch_up;
 mod lifetimes;
 mod merge_failures;
 mod query;

@@ -23,6 +23,7 @@ use meridian_wire::replica::OUTLINES_SINCE;
 use meridian_wire::v1::Item;
 use tracing::Instrument;
 
+use super::catch_up::CatchUp;
 use super::merge_failures::MergeFailures;
 use super::sibling_names::{SiblingName, name_sibling};
 use crate::cluster::{ClusterView, TableRef};
@@ -101,7 +102,7 @@ impl RowReader {
         how: (ConsistencyLevel, bool),
         session: MaybeSession<'_>,
     ) -> Result<(GetDone, Result<Vec<ReadValue>, RequestError>), RequestError> {
-        let mut function = self.outline_function(table);
+        let (mut function, mut catch_up) = (self.outline_function(table), CatchUp::default());
         loop {
             let call = budget.left(self.env.now());
             let done = self.read_as(&call, (table, key.clone()), how, session, function).await?;
@@ -110,6 +111,12 @@ impl RowReader {
                 return Ok((done, values));
             }
             debug_assert!(function.is_some(), "a read that accepts no outline gets the row");
+            if done.needs_rows
+                && let Some(at) = catch_up.next_try(done.row.extent().bytes, budget, self.env.now())
+            {
+                self.env.sleep(at).await;
+                continue;
+            }
             // Whole rows answer where an outline cannot, and report the fault of a merge.
             if let Some(function) = function.take().filter(|_| !done.needs_rows)
                 && let Some(inputs) = done.row.merge_inputs(function, self.env.wall())
@@ -277,6 +284,9 @@ impl RowReader {
         let read =
             reads.get_row_or_outline(call, (table, key), asked, true, dots.map(Arc::new), function);
         let done = read.map_err(failed)?.answer().await.map_err(failed)?;
+        if done.needs_rows {
+            return Ok(done);
+        }
         if let Some(summary) = done.row.summary() {
             session.note_clock(keyspace, vnode, &VnodeClock::from(summary.writes().clone()), asked);
         }

@@ -96,6 +96,34 @@ fn a_change_and_a_read_cost_the_same_after_ten_times_the_history() {
 }
 
 #[test]
+fn a_read_waits_for_a_late_replica_instead_of_fetching_the_history() {
+    const HISTORY_BYTES: usize = 4 << 20;
+    // A replica that was cut off does not catch up, so that read must stop waiting.
+    for is_cut_off in [false, true] {
+        let cluster = Cluster::of(3);
+        let table = tags_with(&cluster, &[("history_bytes", "4MiB")]);
+        let padding = |n: usize| " ".repeat(HISTORY_BYTES / 64 + n);
+        (0..64).for_each(|n| table.put(1, &format!("[0{}]", padding(n)), None));
+        summarise(&table);
+        *cluster.world.delay_ms.lock() = Some(|from, to| u64::from((from.0, to.0) == (3, 1)) * 20);
+        cluster.world.island.lock().extend(is_cut_off.then_some(NodeId(1)));
+        // So many writes are summarised before the reader's replica has them.
+        (1..200).for_each(|n| write(&table, 3, item(n)));
+        cluster.world.pass(2);
+        for node in [2, 3] {
+            let get = Get { consistency: ConsistencyLevel::One, ..table.read() };
+            cluster.world.run(cluster.call(node, Request::Get(get))).unwrap();
+        }
+        cluster.world.pass(2);
+        cluster.world.island.lock().clear();
+        sent_bytes(&cluster);
+        assert_eq!(quorum_read(&table, 1), list(0..200));
+        let bytes = sent_bytes(&cluster);
+        assert!(is_cut_off || bytes < HISTORY_BYTES / 10, "{bytes} bytes");
+    }
+}
+
+#[test]
 fn a_summary_outlasts_a_restart() {
     let mut cluster = Cluster::synced(3, SyncPolicy::Always);
     let table = tags_with(&cluster, &[]);
