@@ -24,7 +24,8 @@ pub enum Reason {
     WrittenBack,
     /// A fold does not name all its makers, and its last write is from that time.
     MaybeFolded,
-    /// Such a fold is from another time, or a later write has replaced whatever there was to see.
+    /// Such a fold is from another time, a later write has replaced whatever there was to see, or
+    /// the value may be an imported one.
     Unknown,
 }
 
@@ -49,13 +50,15 @@ pub struct RolledBack {
     pub module: ModuleId,
     /// When it answered readers.
     pub active: RangeInclusive<Millis>,
+    /// When the table received values that were stored elsewhere before, and so lost their origin.
+    pub imported: Option<Millis>,
 }
 
 impl RolledBack {
     /// A module that was active in this period.
     #[must_use]
     pub const fn new(module: ModuleId, active: RangeInclusive<Millis>) -> Self {
-        Self { module, active }
+        Self { module, active, imported: None }
     }
 
     /// The surest reason why a row is not restored, and the latest live value that has it. `deleted`
@@ -90,6 +93,7 @@ impl RolledBack {
             _ if is_during && has_context => Some(Reason::WrittenBack),
             None if is_during => Some(Reason::MaybeFolded),
             None => Some(Reason::Unknown),
+            Some(false) if self.imported >= Some(*self.active.start()) => Some(Reason::Unknown),
             Some(false) => (has_context && written > *self.active.end()).then_some(Reason::Unknown),
         }
     }

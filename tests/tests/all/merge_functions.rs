@@ -124,6 +124,57 @@ async fn a_rollback_lists_the_keys_and_items_that_were_written_back() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_calls_no_key_of_a_restored_or_imported_copy_clean() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let meridian = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    let path = |name: &str| cluster.folder().join(name).display().to_string();
+    for rule in ["max", "min"] {
+        let file = path(&format!("{rule}.json"));
+        fs::write(&file, json!({ "n": rule }).to_string())?;
+        meridian(&format!("merge register game {file}"))?;
+    }
+    meridian("table create app.games --policy merge:game")?;
+    meridian("table create app.rounds --policy merge:game --sort-key")?;
+    let writes = ["put app.games", "item put app.rounds ann"];
+    for write in writes {
+        meridian(&format!(r#"{write} lost {{"n":9}}"#))?;
+    }
+    let (backups, export) = (path("backups"), path("games.jsonl"));
+    meridian(&format!("backup create {backups}"))?;
+    meridian(&format!("restore {backups} --table app.games --as app.earlier"))?;
+
+    meridian("merge promote game")?;
+    for write in writes {
+        meridian(&format!(r#"{write} lost {{"n":1}} --replace"#))?;
+    }
+    meridian(&format!("backup create {backups}"))?;
+    for table in ["games", "rounds"] {
+        meridian(&format!("restore {backups} --table app.{table} --as app.{table}_copy"))?;
+    }
+    meridian(&format!("export app.games {export}"))?;
+    meridian("table create app.imported --policy merge:game")?;
+    meridian(&format!("import {export} --table app.imported"))?;
+
+    let listed = |command: &str| -> Result<Value> {
+        let answer = meridian(&format!("merge {command} game --show-unknown"))?;
+        let keys = answer.get("unrestored").unwrap_or(&answer)["keys"].as_array().unwrap().iter();
+        Ok(keys.map(|it| json!([it["table"], it["reason"]])).collect())
+    };
+    let mut expected = vec![
+        ["app.games", "written_back"],
+        ["app.games_copy", "unknown"],
+        ["app.imported", "unknown"],
+        ["app.rounds", "written_back"],
+        ["app.rounds_copy", "unknown"],
+    ];
+    assert_eq!(listed("rollback")?, json!(expected));
+    meridian("table alter app.rounds_copy --reset imported_ms")?;
+    expected.pop();
+    assert_eq!(listed("unrestored")?, json!(expected));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_merge_is_reported_to_every_reader_and_logged() -> Result<()> {
     let cluster = Cluster::start("one-node").await?;
     let rest = cluster.nodes()?.remove(0).rest;

@@ -3,7 +3,7 @@
 //! Owns the user directory, the last window of hot-spot statistics and the limits on running operations.
 //!
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair`, `paxos`, `coordinate`,
-//! `read`, `write` and `migration`.
+//! `read`, `write`, `migration` and `backup`.
 
 mod backups;
 mod cache;
@@ -13,6 +13,7 @@ mod gauges;
 mod health;
 mod hints;
 mod hot;
+mod imports;
 mod indexes;
 mod keyspaces;
 mod layout;
@@ -44,6 +45,7 @@ pub(crate) use gauges::Gauges;
 pub(crate) use health::{HealthMonitor, ReplicaSurvey};
 pub(crate) use hints::HintAdmin;
 pub(crate) use hot::HotSpots;
+pub(crate) use imports::ImportAdmin;
 pub(crate) use indexes::IndexAdmin;
 pub(crate) use keyspaces::KeyspaceAdmin;
 pub(crate) use layout::LayoutAdmin;

@@ -9,9 +9,9 @@ use super::generation::Blueprint;
 use super::peer_handler::PeerHandler;
 use crate::admin::{
     BackupAdmin, CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor,
-    HintAdmin, HotSpots, IndexAdmin, KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations,
-    Overview, RateAdmin, RepairAdmin, ReplicaSurvey, ReplicationWait, Routes, Schema,
-    SettingsAdmin, Status, Streams, UserAdmin, UserReplica, VnodeAdmin,
+    HintAdmin, HotSpots, ImportAdmin, IndexAdmin, KeyspaceAdmin, LayoutAdmin, Maintenance,
+    NodeList, Operations, Overview, RateAdmin, RepairAdmin, ReplicaSurvey, ReplicationWait, Routes,
+    Schema, SettingsAdmin, Status, Streams, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::wait_line::{WaitLineHost, WaitLines};
 use crate::api::{BoundedCounters, Conflicts, Items, ListMoves, MixedBatches, Router, Sharing};
@@ -342,6 +342,7 @@ impl Subsystems {
         let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin row_reader });
         let maintenance = build!(Maintenance { env store health cluster; compactions });
         let settings_admin = build!(SettingsAdmin { store cluster schema });
+        let import_admin = build!(ImportAdmin { env store cluster schema importer; recording });
         let index_admin = build!(IndexAdmin { env store cluster rpc schema });
         let keyspace_admin = build!(KeyspaceAdmin { env store cluster schema });
         let hint_admin = build!(HintAdmin { env cluster hints handoff pause });
@@ -416,7 +417,7 @@ impl Subsystems {
             .with_bulk(&backups, BackupAdmin::run_task)
             .with_bulk(&backups, BackupAdmin::report)
             .with(&exporter, Exporter::module)
-            .with_bulk(&importer, Importer::rows)
+            .with_bulk(&import_admin, ImportAdmin::rows)
             .with(&serial_upkeep, SerialUpkeep::convert);
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router { path status schema functions = function_admin hot_spots

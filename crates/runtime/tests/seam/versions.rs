@@ -5,8 +5,10 @@ use meridian_service::{
     ChangeTable, CreateTable, MergeFunctions, ModuleState, ModuleView, RegisterModule, TableChange,
 };
 use meridian_types::{Hlc, ModuleId, OnMergeFault, TableEdit, TableMerge};
-use meridian_wire::operations::{AdminOperation, AlterTableSettingsRequest, ListConflictsRequest};
-use meridian_wire::records::from_base64;
+use meridian_wire::operations::{
+    AdminOperation, AlterTableSettingsRequest, ImportRowsRequest, ListConflictsRequest,
+};
+use meridian_wire::records::{Record, from_base64, to_base64};
 
 use super::across_slots::increments;
 use super::evaluation::transact;
@@ -280,4 +282,33 @@ fn a_rollback_reports_the_keys_that_were_folded_or_written_back() {
     assert_eq!(unrestored(&cluster, wrong).unwrap(), expected);
     let refused = unrestored(&cluster, ModuleId([1; 32])).unwrap_err();
     assert_eq!(refused.code().name, "invalid_argument");
+}
+
+#[test]
+fn an_import_in_a_datacenter_that_is_cut_off_is_recorded_afterwards() {
+    let dcs = [(DcId(1), "us", 1), (DcId(2), "eu", 1), (DcId(3), "sa", 1)];
+    let replication = [("us", 1), ("eu", 1), ("sa", 1)];
+    let cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
+    begin(&cluster, MAX);
+    let wrong = register(&cluster, MIN, Strength::Lattice)[0].id;
+    promote(&cluster);
+    cluster.world.pass(5_000);
+    cluster.world.island.lock().insert(NodeId(2));
+    cluster.world.pass(10_000);
+
+    let (name, mut records) = (scores(&cluster).name, Vec::new());
+    let (key, value) = ("copied".into(), document(1).into());
+    Record { key, subkey: Bytes::new(), expires: None, value }.encode(&mut records);
+    let import = ImportRowsRequest {
+        table: name.to_string(),
+        table_id: cluster.nodes[&NodeId(2)].store().catalog().table(&name).unwrap().id.0,
+        consistency: "LOCAL_QUORUM".to_owned(),
+        records: to_base64(&records),
+        ..ImportRowsRequest::default()
+    };
+    admin(&cluster, &import).unwrap();
+    roll_back(&cluster, 1);
+    cluster.world.island.lock().clear();
+    cluster.world.pass(60_000);
+    assert_eq!(unrestored(&cluster, wrong).unwrap(), ["copied unknown", "key unknown"]);
 }

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, TableOptions, Version};
-use crate::TableName;
+use crate::{Millis, TableName};
 
 type Check = fn(&str) -> Result<(), String>;
 
@@ -19,11 +19,10 @@ const KNOWN: &[(&str, Check)] = &[
     (TableSettings::BLOCK_SIZE, |value| check_size(value, 1 << 10..=64 << 10)),
     (TableSettings::HISTORY, check_history),
     (TableSettings::HISTORY_BYTES, |value| check_size(value, 0..=MAX_HISTORY_BYTES)),
+    (TableSettings::IMPORTED_MS, check_number),
     (TableSettings::KEEP_DISCARDED, check_cache_time),
     (TableSettings::L2, |value| check_word(value, &["redis", "memcached"])),
-    (TableSettings::L2_GENERATION, |value| {
-        value.parse::<u64>().map(drop).map_err(|_invalid| "use a whole number".to_owned())
-    }),
+    (TableSettings::L2_GENERATION, check_number),
     (TableSettings::L2_MAX_STALE, check_cache_time),
     (TableSettings::L2_STRATEGY, |value| {
         check_word(value, &["read_through", "write_through", "write_behind", "cache_aside"])
@@ -69,6 +68,8 @@ impl TableSettings {
     pub const HISTORY: &'static str = "history";
     /// The most bytes of original writes that one key keeps.
     pub const HISTORY_BYTES: &'static str = "history_bytes";
+    /// When a restore or an import first wrote to the table under a version of its merge function.
+    pub const IMPORTED_MS: &'static str = "imported_ms";
     /// How long replicas keep the concurrent writes that last-write-wins has discarded.
     pub const KEEP_DISCARDED: &'static str = "keep_discarded";
     /// The kind of server that holds the table's L2 cache.
@@ -161,6 +162,12 @@ impl TableSettings {
         set.map_or(DEFAULT_HISTORY_BYTES, |bytes| bytes.min(MAX_HISTORY_BYTES))
     }
 
+    /// The value of [`Self::IMPORTED_MS`].
+    #[must_use]
+    pub fn imported(&self) -> Option<Millis> {
+        self.get(Self::IMPORTED_MS)?.parse().ok().map(Millis)
+    }
+
     /// Whether [`Self::PARTIAL_CONTEXT`] is `refuse`.
     #[must_use]
     pub fn refuses_partial_context(&self) -> bool {
@@ -202,6 +209,10 @@ fn check_size(text: &str, allowed: RangeInclusive<u64>) -> Result<(), String> {
         format!("{}{unit}", bytes / size)
     };
     Err(format!("use a size from {} to {}", show(*allowed.start()), show(*allowed.end())))
+}
+
+fn check_number(text: &str) -> Result<(), String> {
+    text.parse::<u64>().map(drop).map_err(|_invalid| "use a whole number".to_owned())
 }
 
 fn check_word(text: &str, allowed: &[&str]) -> Result<(), String> {

@@ -25,7 +25,9 @@ impl Conflicts {
         let period = function.and_then(|it| it.active_period(module)).ok_or_else(|| {
             invalid(FIELD, format!("no merge function of {} has the module {module}", table.name))
         })?;
-        Ok(RolledBack::new(module, period))
+        let mut version = RolledBack::new(module, period);
+        version.imported = catalog.table_settings(&table.name).imported();
+        Ok(version)
     }
 
     pub(super) async fn unrestored(
