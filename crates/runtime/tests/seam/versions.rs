@@ -307,8 +307,10 @@ fn an_import_in_a_datacenter_that_is_cut_off_is_recorded_afterwards() {
         ..ImportRowsRequest::default()
     };
     admin(&cluster, &import).unwrap();
-    roll_back(&cluster, 1);
+    let catalog = cluster.nodes[&NodeId(2)].store().catalog();
+    assert_eq!(catalog.table_settings(&name).imported(), None);
     cluster.world.island.lock().clear();
     cluster.world.pass(60_000);
+    roll_back(&cluster, 1);
     assert_eq!(unrestored(&cluster, wrong).unwrap(), ["copied unknown", "key unknown"]);
 }
