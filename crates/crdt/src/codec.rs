@@ -108,7 +108,8 @@ impl Row {
     /// below 2^21, counters below 2^42 and expiry in this century; 42 at the ends of the types.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = buffer_for(self.entries(), self.context());
+        let size = size_hint(self.entries(), self.context());
+        let mut out = Vec::with_capacity(size + self.write_contexts.encoded_len_hint());
         self.encode(&mut out);
         out
     }
@@ -151,10 +152,10 @@ impl Row {
     }
 }
 
-fn buffer_for(entries: &[Entry], context: &Context) -> Vec<u8> {
+fn size_hint(entries: &[Entry], context: &Context) -> usize {
     let values: usize =
         entries.iter().map(|entry| 40 + entry.value.as_ref().map_or(0, Bytes::len)).sum();
-    Vec::with_capacity(8 + values + context.seen.encoded_len_hint())
+    8 + values + context.seen.encoded_len_hint()
 }
 
 fn encode_parts(entries: &[Entry], context: &Context, out: &mut Vec<u8>) {
@@ -261,7 +262,7 @@ impl Delta {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let entries = std::slice::from_ref(&self.entry);
-        let mut out = buffer_for(entries, &self.context);
+        let mut out = Vec::with_capacity(size_hint(entries, &self.context));
         encode_parts(entries, &self.context, &mut out);
         out
     }

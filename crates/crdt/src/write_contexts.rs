@@ -65,6 +65,11 @@ impl WriteContexts {
         Self(entries.iter().map(|entry| (entry.dot, Context::default())).collect())
     }
 
+    /// About how many bytes [`Self::encode`] writes, to allocate once.
+    pub(crate) fn encoded_len_hint(&self) -> usize {
+        self.0.iter().map(|(_, context)| 2 + context.seen.encoded_len_hint()).sum()
+    }
+
     /// Appends the prefix of a row with these entries; nothing if none of them has a context.
     pub(crate) fn encode(&self, entries: &[Entry], out: &mut Vec<u8>) {
         let listed = || {

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 /// Longest key, in bytes: lengths stay small enough that a block always holds several keys.
 pub const MAX_KEY_BYTES: usize = 64 << 10;
 /// Longest value, in bytes: a value is one piece in every format.
@@ -313,6 +315,20 @@ pub trait MergeOperator: Send + Sync {
         base: Option<&[u8]>,
         operands: &mut dyn Iterator<Item = &[u8]>,
     ) -> Result<Option<Vec<u8>>, MergeError>;
+
+    /// As [`Self::full_merge`], with the engine's own buffers. The engine calls only this, so an
+    /// operator that needs to own its input can override it instead of copying large values.
+    ///
+    /// # Errors
+    /// Those of [`Self::full_merge`].
+    fn full_merge_shared(
+        &self,
+        key: &[u8],
+        base: Option<&Bytes>,
+        operands: &mut dyn Iterator<Item = &Bytes>,
+    ) -> Result<Option<Vec<u8>>, MergeError> {
+        self.full_merge(key, base.map(|it| &**it), &mut operands.map(|it| &**it))
+    }
 
     /// One operand that does what `left` and then `right` do, if there is one.
     fn partial_merge(&self, _key: &[u8], _left: &[u8], _right: &[u8]) -> Option<Vec<u8>> {

@@ -184,8 +184,8 @@ impl Stream<'_> {
             let value = base
                 .as_ref()
                 .filter(|(tag, _)| kind_of(*tag) == ValueKind::Put)
-                .map(|(_, value)| &**value);
-            let oldest_first = operands.iter().rev().map(|(_, operand)| &**operand);
+                .map(|(_, value)| value);
+            let oldest_first = operands.iter().rev().map(|(_, operand)| operand);
             match merge(self.config, key, newest, value, oldest_first) {
                 Ok(Some(merged)) => kept.push((pack(newest, ValueKind::Put), merged)),
                 Ok(None) => kept.push((pack(newest, ValueKind::Delete), Bytes::new())),

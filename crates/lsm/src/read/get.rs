@@ -67,8 +67,7 @@ impl<'a> Lookup<'a> {
     }
 
     pub(crate) fn finish(self, config: &TreeConfig) -> Result<Option<Bytes>, Error> {
-        let operands = self.operands.iter().rev().map(|operand| &**operand);
-        merge(config, self.key, self.newest, self.base.as_deref(), operands)
+        merge(config, self.key, self.newest, self.base.as_ref(), self.operands.iter().rev())
     }
 }
 
@@ -77,14 +76,13 @@ pub(crate) fn merge<'o>(
     config: &TreeConfig,
     key: &[u8],
     newest: Seqno,
-    base: Option<&[u8]>,
-    operands: impl Iterator<Item = &'o [u8]>,
+    base: Option<&Bytes>,
+    mut operands: impl Iterator<Item = &'o Bytes>,
 ) -> Result<Option<Bytes>, Error> {
     let Some(operator) = &config.merge else {
         return Err(Error::MergeOperatorMissing { tree: config.name.clone() });
     };
-    let mut operands = operands;
-    match operator.full_merge(key, base, &mut operands) {
+    match operator.full_merge_shared(key, base, &mut operands) {
         Ok(merged) => Ok(merged.map(Bytes::from)),
         Err(refused) => Err(Error::Merge {
             tree: config.name.clone(),

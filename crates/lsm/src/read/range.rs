@@ -231,8 +231,7 @@ impl Resolver {
             }
             merged.advance()?;
         }
-        let oldest_first = operands.iter().rev().map(|operand| &**operand);
-        merge(&self.config, &self.key, newest, base.as_deref(), oldest_first)
+        merge(&self.config, &self.key, newest, base.as_ref(), operands.iter().rev())
     }
 
     /// The value of a version of the key.
@@ -282,8 +281,7 @@ impl Resolver {
         if operands.is_empty() {
             return Ok(base);
         }
-        let oldest_first = operands.iter().map(|operand| &**operand);
-        merge(&self.config, &self.key, newest, base.as_deref(), oldest_first)
+        merge(&self.config, &self.key, newest, base.as_ref(), operands.iter())
     }
 }
 

@@ -240,9 +240,14 @@ impl<'a> TreeCache<'a> {
             ValueKind::Delete => Some(None),
             ValueKind::Put => Some(Some(op.value)),
             ValueKind::Merge => {
-                let (base, operand) = (entry.value.as_deref(), std::iter::once(op.value));
+                let base = entry.value.as_deref();
                 let is_small = base.map_or(0, <[u8]>::len) + op.value.len() <= MAX_MERGED;
-                let run = || merge(&self.tree.config_ref(), op.key, seqno, base, operand).ok();
+                let run = || {
+                    let base = base.map(Bytes::copy_from_slice);
+                    let operand = [Bytes::copy_from_slice(op.value)];
+                    merge(&self.tree.config_ref(), op.key, seqno, base.as_ref(), operand.iter())
+                        .ok()
+                };
                 merged = is_small.then(run).flatten();
                 merged.as_ref().map(Option::as_deref)
             }

@@ -54,9 +54,19 @@ impl MergeOperator for RowMerge {
 
     fn full_merge(
         &self,
-        _key: &[u8],
+        key: &[u8],
         base: Option<&[u8]>,
         operands: &mut dyn Iterator<Item = &[u8]>,
+    ) -> Result<Option<Vec<u8>>, MergeError> {
+        let operands = Vec::from_iter(operands.map(Bytes::copy_from_slice));
+        self.full_merge_shared(key, base.map(Bytes::copy_from_slice).as_ref(), &mut operands.iter())
+    }
+
+    fn full_merge_shared(
+        &self,
+        _key: &[u8],
+        base: Option<&Bytes>,
+        operands: &mut dyn Iterator<Item = &Bytes>,
     ) -> Result<Option<Vec<u8>>, MergeError> {
         let Some(first) = base.or_else(|| operands.next()) else { return Ok(None) };
         let Some(second) = operands.next() else {
@@ -64,9 +74,9 @@ impl MergeOperator for RowMerge {
             return Ok(Some(first.to_vec()));
         };
         let policy = self.policy.get();
-        let mut joined = row(first).map_err(refused)?;
+        let mut joined = Row::from_bytes(first).map_err(refused)?;
         let mut damage = Ok(());
-        let others = [row(second)].into_iter().chain(operands.map(row));
+        let others = [Row::from_bytes(second)].into_iter().chain(operands.map(Row::from_bytes));
         joined.absorb_all(policy, others.map_while(|it| it.map_err(|it| damage = Err(it)).ok()));
         damage.map_err(refused)?;
         Ok((!joined.is_empty()).then(|| joined.to_bytes()))
