@@ -91,3 +91,25 @@ async fn a_failed_start_says_why() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_datacenter_has_a_missed_promotion_once_the_cluster_has_converged() -> Result<()> {
+    let cluster = Cluster::with_program(binary()?, &["--datacenters", "us,eu,ap"]).await?;
+    for rule in ["min", "max"] {
+        let path = cluster.directory().join(format!("{rule}.json"));
+        std::fs::write(&path, format!(r#"{{"n": "{rule}"}}"#))?;
+        cluster.run(&["merge", "register", "score", &path.display().to_string()]).await?;
+    }
+    cluster.run(&["table", "create", "app.scores", "--policy", "merge:score"]).await?;
+    let us = cluster.client("us").await?.table("app.scores")?;
+    us.put("ann", r#"{"n":1}"#).await?;
+    us.put("ann", r#"{"n":9}"#).await?;
+    for (change, expected) in [("promote", r#"{"n":9}"#), ("rollback", r#"{"n":1}"#)] {
+        cluster.partition("us", "*").await?;
+        cluster.run(&["merge", change, "score", "--dc", "eu"]).await?;
+        cluster.heal().await?;
+        cluster.converge().await?;
+        assert_eq!(us.get("ann").await?.values[0].value, expected);
+    }
+    Ok(())
+}

@@ -135,8 +135,9 @@ pub(super) enum DevCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Wait until all nodes are ready and every datacenter has the others' writes. Fails at once
-    /// during a partition, or if a node is stopped or paused.
+    /// Wait until all nodes are ready and agree on the tables and merge functions, and every
+    /// datacenter has the others' writes. Fails at once during a partition, or if a node is stopped
+    /// or paused.
     Converge,
     /// Kill a node (SIGKILL).
     Kill {

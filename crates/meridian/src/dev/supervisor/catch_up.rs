@@ -87,15 +87,31 @@ pub(super) async fn wait(
     Ok((!obstacles.is_empty()).then(|| format!("some writes may be missing: {}", list(obstacles))))
 }
 
+/// A client that uses only these gRPC listeners.
+pub(super) fn client(
+    nodes: &[SocketAddr],
+    credentials: &Credentials,
+) -> Result<Client, ClientError> {
+    let defaults = ClientOptions::new(nodes.iter().map(SocketAddr::to_string));
+    let builder = Client::builder(ClientOptions { timeout: CALL_TIMEOUT, ..defaults });
+    builder.security(&credentials.security()).endpoints_only().build()
+}
+
+/// A busy node is no reason to stop waiting.
+pub(super) fn is_passing(error: &ClientError) -> bool {
+    match error {
+        ClientError::Request(error) => error.is_retryable(),
+        other => matches!(other, ClientError::NoAnswer { .. }),
+    }
+}
+
 /// Asks the source itself, because only it is sure to know the keyspaces that it has written to.
 async fn wait_for_source(
     source: &Datacenter,
     datacenters: &[Datacenter],
     credentials: &Credentials,
 ) -> Result<Outcome, ClientError> {
-    let defaults = ClientOptions::new(source.running.iter().map(SocketAddr::to_string));
-    let builder = Client::builder(ClientOptions { timeout: CALL_TIMEOUT, ..defaults });
-    let client = builder.security(&credentials.security()).endpoints_only().build()?;
+    let client = client(&source.running, credentials)?;
     let begun = Instant::now();
     let (keyspaces, _) = client.list_tables().await?;
     let mut outcome = Outcome::default();
@@ -134,9 +150,7 @@ async fn poll_destinations<F: Future<Output = Result<Vec<String>, ClientError>>>
     while !behind.is_empty() && Instant::now() < deadline {
         match ask(behind.clone()).await {
             Ok(pending) => behind = pending,
-            // A busy node is no reason to stop waiting.
-            Err(ClientError::NoAnswer { .. }) => sleep(RETRY_PAUSE).await,
-            Err(ClientError::Request(error)) if error.is_retryable() => sleep(RETRY_PAUSE).await,
+            Err(error) if is_passing(&error) => sleep(RETRY_PAUSE).await,
             Err(error) => return Err(error),
         }
     }
