@@ -4,7 +4,7 @@
 //! unless one of those values has replaced original writes by their merge.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use meridian_types::{Millis, ModuleId};
@@ -42,13 +42,13 @@ impl Reason {
     }
 }
 
-/// The version of a merge function that a rollback has replaced.
+/// The versions of a merge function that a rollback has replaced.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RolledBack {
-    /// Its module.
-    pub module: ModuleId,
-    /// When it answered readers.
+    /// Their modules.
+    pub modules: BTreeSet<ModuleId>,
+    /// When they answered readers.
     pub active: RangeInclusive<Millis>,
     /// When the table received values that were stored elsewhere before, and so lost their origin.
     pub imported: Option<Millis>,
@@ -57,8 +57,17 @@ pub struct RolledBack {
 impl RolledBack {
     /// A module that was active in this period.
     #[must_use]
-    pub const fn new(module: ModuleId, active: RangeInclusive<Millis>) -> Self {
-        Self { module, active, imported: None }
+    pub fn new(module: ModuleId, active: RangeInclusive<Millis>) -> Self {
+        Self { modules: [module].into(), active, imported: None }
+    }
+
+    /// The versions of both, with a period that covers both periods.
+    #[must_use]
+    pub fn and(mut self, other: Self) -> Self {
+        let ((start, end), theirs) = (self.active.into_inner(), other.active);
+        self.active = start.min(*theirs.start())..=end.max(*theirs.end());
+        self.modules.extend(other.modules);
+        self
     }
 
     /// The surest reason why a row is not restored, and the latest live value that has it. `deleted`
@@ -79,8 +88,14 @@ impl RolledBack {
         suspects.into_iter().find(|(_, it)| !hidden.contains(it.dot) && renewals.shows(it, now))
     }
 
+    /// Whether one of the versions made the fold; `None` if its record does not say.
+    fn has_made(&self, fold: &Record) -> Option<bool> {
+        let made = || self.modules.iter().map(|it| fold.is_made_by(*it));
+        if made().any(|it| it == Some(true)) { Some(true) } else { made().min().flatten() }
+    }
+
     fn reason(&self, row: &Row, entry: &Entry, fold: Option<&Record>) -> Option<Reason> {
-        let made = fold.map_or(Some(false), |it| it.is_made_by(self.module));
+        let made = fold.map_or(Some(false), |it| self.has_made(it));
         // A fold keeps what its writes had replaced, and the timestamp of the last one.
         let has_context = match fold {
             Some(fold) => !fold.replaced.is_empty(),

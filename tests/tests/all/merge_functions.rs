@@ -105,7 +105,11 @@ async fn a_rollback_lists_the_keys_and_items_that_were_written_back() -> Result<
     }
 
     let report = meridian("merge rollback game")?["unrestored"].take();
-    assert_eq!((&report["module"], &report["complete"]), (&wrong, &json!(true)), "{report}");
+    assert_eq!(
+        (&report["modules"], &report["complete"]),
+        (&json!([wrong]), &json!(true)),
+        "{report}"
+    );
     let fields = |it: &Value| json!([it["table"], it["key"], it["sort_key"], it["reason"]]);
     let keys = Value::from_iter(report["keys"].as_array().unwrap().iter().map(fields));
     let item = ["app.rounds", "ann", "lost", "written_back"];
@@ -120,6 +124,49 @@ async fn a_rollback_lists_the_keys_and_items_that_were_written_back() -> Result<
     let (code, ..) = run(&cluster, &["merge", "unrestored", "game", "--consistency", "any"])?;
     assert_eq!(code, Some(1));
     assert_eq!(meridian("merge rollback game --no-list")?.get("unrestored"), None);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_past_several_versions_lists_the_keys_of_each() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let meridian = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    let register = |name: &str, rule: &str| {
+        let path = cluster.folder().join(format!("{name}.json"));
+        fs::write(&path, json!({ "n": rule, name: "max" }).to_string())?;
+        cluster.meridian(&["merge", "register", "game", &path.display().to_string()])
+    };
+    let write_back = |key: &str| {
+        meridian(&format!(r#"put app.games {key} {{"n":9}}"#))?;
+        meridian(&format!(r#"put app.games {key} {{"n":1}} --replace"#))
+    };
+    register("right", "max")?;
+    meridian("table create app.games --policy merge:game")?;
+    write_back("earlier")?;
+    let right = meridian("merge list")?["functions"][0]["modules"][0]["blake3"].take();
+    let right = right.as_str().unwrap();
+    for name in ["first", "second", "third"] {
+        register(name, "min")?;
+        meridian("merge promote game")?;
+        write_back(name)?;
+    }
+    let keys = |report: &Value| {
+        let mut keys = Vec::from_iter(report["keys"].as_array().unwrap().iter().cloned());
+        keys.sort_by_key(|it| it["written_ms"].as_u64());
+        Value::from_iter(keys.iter().map(|it| it["key"].clone()))
+    };
+    let report = meridian(&format!("merge rollback game {right}"))?["unrestored"].take();
+    assert_eq!(keys(&report), json!(["first", "second", "third"]), "{report}");
+    let modules = report["modules"].as_array().unwrap().iter().map(|it| it.as_str().unwrap());
+    let modules = Vec::from_iter(modules).join(" ");
+    assert_eq!(meridian(&format!("merge unrestored game {modules}"))?, report);
+
+    // A rollback by one step does not return to the versions that the first one has dealt with.
+    register("fourth", "min")?;
+    meridian("merge promote game")?;
+    write_back("fourth")?;
+    let report = meridian(&format!("merge rollback game {right}"))?["unrestored"].take();
+    assert_eq!(keys(&report), json!(["fourth"]), "{report}");
     Ok(())
 }
 
@@ -168,6 +215,8 @@ async fn a_rollback_calls_no_key_of_a_restored_or_imported_copy_clean() -> Resul
         ["app.rounds_copy", "unknown"],
     ];
     assert_eq!(listed("rollback")?, json!(expected));
+    let (_, text, _) = run(&cluster, &["merge", "unrestored", "game", "--table", "app.imported"])?;
+    assert!(text.contains("there may be unrestored keys in app.imported"), "{text}");
     meridian("table alter app.rounds_copy --reset imported_ms")?;
     expected.pop();
     assert_eq!(listed("unrestored")?, json!(expected));

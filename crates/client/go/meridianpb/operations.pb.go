@@ -6837,11 +6837,11 @@ type ListConflictsRequest struct {
 	Cursor *string `protobuf:"bytes,4,opt,name=cursor,proto3,oneof" json:"cursor,omitempty"`
 	// Only keys, or partition keys, with this prefix.
 	PrefixBase64 string `protobuf:"bytes,5,opt,name=prefix_base64,json=prefixBase64,proto3" json:"prefix_base64,omitempty"`
-	// The BLAKE3 hash, in hexadecimal, of a version of the table's merge function. If it is set, the
-	// page instead has the keys and items that a rollback of that version does not restore.
-	UnrestoredModule *string `protobuf:"bytes,6,opt,name=unrestored_module,json=unrestoredModule,proto3,oneof" json:"unrestored_module,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The BLAKE3 hashes, in hexadecimal, of versions of the table's merge function. If there are any,
+	// the page instead has the keys and items that a rollback of those versions does not restore.
+	UnrestoredModules []string `protobuf:"bytes,6,rep,name=unrestored_modules,json=unrestoredModules,proto3" json:"unrestored_modules,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListConflictsRequest) Reset() {
@@ -6909,11 +6909,11 @@ func (x *ListConflictsRequest) GetPrefixBase64() string {
 	return ""
 }
 
-func (x *ListConflictsRequest) GetUnrestoredModule() string {
-	if x != nil && x.UnrestoredModule != nil {
-		return *x.UnrestoredModule
+func (x *ListConflictsRequest) GetUnrestoredModules() []string {
+	if x != nil {
+		return x.UnrestoredModules
 	}
-	return ""
+	return nil
 }
 
 type ListConflictsResponse struct {
@@ -6929,8 +6929,8 @@ type ListConflictsResponse struct {
 	Unreachable []string `protobuf:"bytes,5,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	// Whether this is an `lww` table without the setting `keep_discarded`, which lists nothing.
 	CountsOnly bool `protobuf:"varint,6,opt,name=counts_only,json=countsOnly,proto3" json:"counts_only,omitempty"`
-	// With `unrestored_module`: the period in which that version counts as active, as Unix time in
-	// milliseconds. It has no end while the version is active. A node that ignored the field sets
+	// With `unrestored_modules`: the period in which those versions count as active, as Unix time in
+	// milliseconds. It has no end while one of them is active. A node that ignored the field sets
 	// neither.
 	ActiveSinceMs *uint64 `protobuf:"varint,7,opt,name=active_since_ms,json=activeSinceMs,proto3,oneof" json:"active_since_ms,omitempty"`
 	ActiveUntilMs *uint64 `protobuf:"varint,8,opt,name=active_until_ms,json=activeUntilMs,proto3,oneof" json:"active_until_ms,omitempty"`
@@ -7031,7 +7031,7 @@ type Conflict struct {
 	// The key, or the partition key of an item.
 	KeyBase64     string  `protobuf:"bytes,2,opt,name=key_base64,json=keyBase64,proto3" json:"key_base64,omitempty"`
 	SortKeyBase64 *string `protobuf:"bytes,3,opt,name=sort_key_base64,json=sortKeyBase64,proto3,oneof" json:"sort_key_base64,omitempty"`
-	// `siblings`, `merge_failed` or `discarded`. With `unrestored_module`, it is `folded`,
+	// `siblings`, `merge_failed` or `discarded`. With `unrestored_modules`, it is `folded`,
 	// `written_back`, `maybe_folded` or `unknown`; such a conflict has no id, and its one version
 	// has only the origin and time of the value in question.
 	Kind string `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -8259,16 +8259,15 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\bcounters\x18\x02 \x01(\x04R\bcounters\x12\x16\n" +
 	"\x06amount\x18\x03 \x01(\x04R\x06amount\x12\x17\n" +
 	"\x04next\x18\x04 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\xf9\x01\n" +
+	"\x05_next\"\xe0\x01\n" +
 	"\x14ListConflictsRequest\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12 \n" +
 	"\vconsistency\x18\x02 \x01(\tR\vconsistency\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1b\n" +
 	"\x06cursor\x18\x04 \x01(\tH\x00R\x06cursor\x88\x01\x01\x12#\n" +
-	"\rprefix_base64\x18\x05 \x01(\tR\fprefixBase64\x120\n" +
-	"\x11unrestored_module\x18\x06 \x01(\tH\x01R\x10unrestoredModule\x88\x01\x01B\t\n" +
-	"\a_cursorB\x14\n" +
-	"\x12_unrestored_module\"\x8b\x03\n" +
+	"\rprefix_base64\x18\x05 \x01(\tR\fprefixBase64\x12-\n" +
+	"\x12unrestored_modules\x18\x06 \x03(\tR\x11unrestoredModulesB\t\n" +
+	"\a_cursor\"\x8b\x03\n" +
 	"\x15ListConflictsResponse\x123\n" +
 	"\tconflicts\x18\x01 \x03(\v2\x15.meridian.v1.ConflictR\tconflicts\x12\x17\n" +
 	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01\x12+\n" +

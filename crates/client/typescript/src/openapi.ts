@@ -504,7 +504,7 @@ export interface components {
             limit?: number;
             prefix_base64?: string;
             table: string;
-            unrestored_module?: string | null;
+            unrestored_modules?: string[];
         };
         "v1.ListConflictsResponse": {
             active_since_ms: number | null;

@@ -216,7 +216,7 @@ pub(super) fn admin<O: AdminOperation>(
 fn unrestored(cluster: &Cluster, module: ModuleId) -> Result<Vec<String>, RequestError> {
     let (mut request, mut found) = (ListConflictsRequest::default(), Vec::new());
     (request.table, request.limit) = (scores(cluster).name.to_string(), 1);
-    request.unrestored_module = Some(module.to_string());
+    request.unrestored_modules = vec![module.to_string()];
     loop {
         let page = admin(cluster, &request)?;
         assert!(page.conflicts.len() <= 1 && page.active_until_ms.is_some(), "{page:?}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use meridian_client::operations::{Conflict, ListConflictsRequest};
-use meridian_service::{FunctionView, MergeFunctions, ModuleState};
+use meridian_service::{FunctionView, MergeFunctions, ModuleState, ModuleView};
 use meridian_types::{Millis, ModuleId, TableName};
 use meridian_wire::records::from_base64;
 use serde_json::{Map, Value, json};
@@ -40,10 +40,9 @@ pub(super) struct RollbackArgs {
 pub(super) struct UnrestoredArgs {
     /// Function name.
     name: String,
-    /// Prefix of the BLAKE3 hash of the module that was rolled back. Default: the module that was
-    /// active before this one.
-    #[arg(default_value = "", hide_default_value = true)]
-    module: String,
+    /// Prefixes of the BLAKE3 hashes of the modules that were rolled back. Default: the module that
+    /// was active before this one.
+    modules: Vec<String>,
     /// Read only this table.
     #[arg(long)]
     table: Option<TableName>,
@@ -68,6 +67,11 @@ struct ListingArgs {
 
 pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), Failure> {
     let RollbackArgs { name, module, no_list, listing } = args;
+    // Afterwards the list no longer shows which modules the rollback has passed over.
+    let earlier = match module.is_empty() || no_list {
+        true => Vec::new(),
+        false => registered::ask(MergeFunctions::List, &listing.connect).await?,
+    };
     let change = match module.is_empty() {
         true => MergeFunctions::Rollback(name.clone()),
         false => MergeFunctions::Promote { name: name.clone(), module },
@@ -80,7 +84,10 @@ pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), 
         // The listing can take long, and may be interrupted.
         output.line(told)?;
     }
-    let mut report = Report::new(&name, module, &listing, output);
+    let passed = modules_of(&functions, &name).iter().find(|it| it.state == ModuleState::Active);
+    let passed = passed.map(|it| passed_over(modules_of(&earlier, &name), it.id));
+    let modules = passed.into_iter().flatten().chain([module]).collect();
+    let mut report = Report::new(&name, &modules, &listing, output);
     output.note(format_args!(
         "looking for unrestored keys; you can interrupt this, and run `{}` later",
         report.command()
@@ -93,17 +100,37 @@ pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), 
 }
 
 pub(super) async fn list(args: UnrestoredArgs, output: Output) -> Result<(), Failure> {
-    let UnrestoredArgs { name, module, table, listing } = args;
+    let UnrestoredArgs { name, mut modules, table, listing } = args;
     let functions = registered::ask(MergeFunctions::List, &listing.connect).await?;
-    let mut report = Report::new(&name, chosen(&functions, &name, &module)?, &listing, output);
+    if modules.is_empty() {
+        modules.push(String::new());
+    }
+    let modules = modules.iter().map(|digits| chosen(&functions, &name, digits));
+    let mut report = Report::new(&name, &modules.collect::<Result<_, _>>()?, &listing, output);
     report.read(table).await;
     super::answer(output, &report.json(), report.text())?;
     report.problem().map_or(Ok(()), |why| Err(Failure::Partial(why)))
 }
 
+/// A function's modules, the last one registered first.
+fn modules_of<'a>(functions: &'a [FunctionView], name: &str) -> &'a [ModuleView] {
+    functions.iter().find(|it| it.name == name).map_or(&[], |it| &it.modules)
+}
+
+/// The modules that may have been active since `target` was, from the list before a rollback to it.
+/// A function remembers only its last two, so any other that was registered after `target` counts.
+fn passed_over(modules: &[ModuleView], target: ModuleId) -> Vec<ModuleId> {
+    let was_chosen = |it: &ModuleView| it.state != ModuleState::Registered;
+    let (later, rest) = modules.split_at(modules.iter().take_while(|it| it.id != target).count());
+    if rest.iter().any(|it| it.id == target && was_chosen(it)) || !later.iter().any(was_chosen) {
+        return Vec::new();
+    }
+    later.iter().chain(rest.iter().filter(|it| was_chosen(it))).map(|it| it.id).collect()
+}
+
 /// The module that the last change replaced, unless that changed only its strength.
 fn replaced_module(functions: &[FunctionView], name: &str) -> Option<ModuleId> {
-    let modules = &functions.iter().find(|it| it.name == name)?.modules;
+    let modules = modules_of(functions, name);
     let id = |state| modules.iter().find(|it| it.state == state).map(|it| it.id);
     id(ModuleState::Before).filter(|&before| Some(before) != id(ModuleState::Active))
 }
@@ -127,28 +154,35 @@ fn chosen(functions: &[FunctionView], name: &str, digits: &str) -> Result<Module
 
 struct Report<'a> {
     function: &'a str,
-    module: String,
+    modules: Vec<String>,
     args: &'a ListingArgs,
     output: Output,
-    /// The start and end of the period in which the module counts as active.
+    /// The start and end of the period in which the modules count as active.
     active: [Option<u64>; 2],
     /// The tables that were read to their end.
     tables: Vec<String>,
     /// The first keys, with their tables.
     shown: Vec<(TableName, Conflict)>,
     total: usize,
+    /// The tables of the keys in `total`.
+    damaged: BTreeSet<TableName>,
     unknown: usize,
     unreachable: BTreeSet<String>,
     errors: Vec<String>,
 }
 
 impl<'a> Report<'a> {
-    fn new(function: &'a str, module: ModuleId, args: &'a ListingArgs, output: Output) -> Self {
+    fn new(
+        function: &'a str,
+        modules: &BTreeSet<ModuleId>,
+        args: &'a ListingArgs,
+        output: Output,
+    ) -> Self {
         let (active, tables, shown, total, unknown, unreachable, errors) = Default::default();
-        let module = module.to_string();
         Self {
             function,
-            module,
+            modules: modules.iter().map(ModuleId::to_string).collect(),
+            damaged: BTreeSet::new(),
             args,
             output,
             active,
@@ -197,7 +231,7 @@ impl<'a> Report<'a> {
         noted: &mut Instant,
     ) -> Result<(), Failure> {
         let mut request = ListConflictsRequest::default();
-        (request.table, request.unrestored_module) = (table.to_string(), Some(self.module.clone()));
+        (request.table, request.unrestored_modules) = (table.to_string(), self.modules.clone());
         request.consistency = self.args.level.consistency.to_string();
         loop {
             let page = session.admin(None, &request).await?;
@@ -220,14 +254,24 @@ impl<'a> Report<'a> {
 
     fn add(&mut self, table: &TableName, key: Conflict) {
         let is_unknown = key.kind == UNKNOWN;
-        *if is_unknown { &mut self.unknown } else { &mut self.total } += 1;
+        if is_unknown {
+            self.unknown += 1;
+        } else {
+            self.total += 1;
+            self.damaged.insert(table.clone());
+        }
         if self.shown.len() < self.args.limit && (!is_unknown || self.args.show_unknown) {
             self.shown.push((table.clone(), key));
         }
     }
 
+    fn short_modules(&self) -> Vec<&str> {
+        self.modules.iter().map(|it| &it[..DIGITS]).collect()
+    }
+
     fn command(&self) -> String {
-        shell::command("merge unrestored", &[self.function, &self.module[..DIGITS]], &[])
+        let arguments = [vec![self.function], self.short_modules()].concat();
+        shell::command("merge unrestored", &arguments, &[])
     }
 
     /// Why the list may lack keys, and how to get them.
@@ -256,7 +300,7 @@ impl<'a> Report<'a> {
             fields
         };
         json!({
-            "module": self.module, "active_since_ms": self.active[0],
+            "modules": self.modules, "active_since_ms": self.active[0],
             "active_until_ms": self.active[1], "tables": self.tables,
             "keys": Vec::from_iter(self.shown.iter().map(key)), "total": self.total,
             "unknown": self.unknown, "complete": self.problem().is_none(),
@@ -286,12 +330,19 @@ impl<'a> Report<'a> {
                     self.function
                 )
             }
+            0 if self.unknown > 0 => format!("there may be unrestored keys in {tables}"),
             0 => format!("no unrestored keys in {tables}"),
-            _ => format!("{found} in {tables}"),
+            _ => {
+                let damaged = Vec::from_iter(self.damaged.iter().map(TableName::as_str));
+                format!("{found} in {}", damaged.join(", "))
+            }
         };
-        lines.push(format!("module {}: {summary}", &self.module[..DIGITS]));
+        let noun = if self.modules.len() == 1 { "module" } else { "modules" };
+        lines.push(format!("{noun} {}: {summary}", self.short_modules().join(", ")));
         if self.unknown > 0 {
-            let mut line = format!("{} cannot be checked", show::count(self.unknown, "other key"));
+            let keys = show::count(self.unknown, if self.total == 0 { "key" } else { "other key" });
+            let mut line =
+                format!("{keys} cannot be checked after a later write, a restore or an import");
             if !self.args.show_unknown {
                 line = format!("{line}; run `{}` with --show-unknown", self.command());
             }

@@ -46,9 +46,7 @@ impl Conflicts {
         request: ListConflictsRequest,
     ) -> Result<ListConflictsResponse, RequestError> {
         let mut call = self.admit(&context, &request.table, &request.consistency)?;
-        if let Some(module) = &request.unrestored_module {
-            call.rolled_back = Some(self.rolled_back(&call, module)?);
-        }
+        call.rolled_back = self.rolled_back(&call, &request.unrestored_modules)?;
         let most = self.env.options().limits.page_rows;
         let limit = match request.limit as usize {
             0 => DEFAULT_LIMIT,

@@ -14,20 +14,29 @@ use crate::env::invalid;
 use crate::net::operation_failed;
 use crate::read::key_and_sort_key;
 
-const FIELD: &str = "unrestored_module";
+const FIELD: &str = "unrestored_modules";
 
 impl Conflicts {
-    /// The version of the table's merge function that a request names.
-    pub(super) fn rolled_back(&self, call: &Call, id: &str) -> Result<RolledBack, RequestError> {
-        let module: ModuleId = id.parse().map_err(|why| invalid(FIELD, why))?;
+    /// The versions of the table's merge function that a request names, if it names any.
+    pub(super) fn rolled_back(
+        &self,
+        call: &Call,
+        ids: &[String],
+    ) -> Result<Option<RolledBack>, RequestError> {
         let (table, catalog) = (&call.table.def, self.store.catalog());
         let function = table.options.merge.as_ref().and_then(|it| catalog.function(&it.function));
-        let period = function.and_then(|it| it.active_period(module)).ok_or_else(|| {
-            invalid(FIELD, format!("no merge function of {} has the module {module}", table.name))
-        })?;
-        let mut version = RolledBack::new(module, period);
-        version.imported = catalog.table_settings(&table.name).imported();
-        Ok(version)
+        let version = |id: &String| {
+            let module: ModuleId = id.parse().map_err(|why| invalid(FIELD, why))?;
+            let period = function.and_then(|it| it.active_period(module)).ok_or_else(|| {
+                let why = format!("no merge function of {} has the module {module}", table.name);
+                invalid(FIELD, why)
+            })?;
+            let mut version = RolledBack::new(module, period);
+            version.imported = catalog.table_settings(&table.name).imported();
+            Ok(version)
+        };
+        let versions: Result<Vec<_>, RequestError> = ids.iter().map(version).collect();
+        Ok(versions?.into_iter().reduce(RolledBack::and))
     }
 
     pub(super) async fn unrestored(
