@@ -90,8 +90,15 @@ impl RolledBack {
 
     /// Whether one of the versions made the fold; `None` if its record does not say.
     fn has_made(&self, fold: &Record) -> Option<bool> {
-        let made = || self.modules.iter().map(|it| fold.is_made_by(*it));
-        if made().any(|it| it == Some(true)) { Some(true) } else { made().min().flatten() }
+        let mut made = Some(false);
+        for module in &self.modules {
+            match fold.is_made_by(*module) {
+                Some(true) => return Some(true),
+                Some(false) => {}
+                None => made = None,
+            }
+        }
+        made
     }
 
     fn reason(&self, row: &Row, entry: &Entry, fold: Option<&Record>) -> Option<Reason> {

@@ -84,8 +84,8 @@ pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), 
         // The listing can take long, and may be interrupted.
         output.line(told)?;
     }
-    let passed = modules_of(&functions, &name).iter().find(|it| it.state == ModuleState::Active);
-    let passed = passed.map(|it| passed_over(modules_of(&earlier, &name), it.id));
+    let active = module_in(&functions, &name, ModuleState::Active);
+    let passed = active.map(|it| passed_over(modules_of(&earlier, &name), it));
     let modules = passed.into_iter().flatten().chain([module]).collect();
     let mut report = Report::new(&name, &modules, &listing, output);
     output.note(format_args!(
@@ -117,6 +117,10 @@ fn modules_of<'a>(functions: &'a [FunctionView], name: &str) -> &'a [ModuleView]
     functions.iter().find(|it| it.name == name).map_or(&[], |it| &it.modules)
 }
 
+fn module_in(functions: &[FunctionView], name: &str, state: ModuleState) -> Option<ModuleId> {
+    modules_of(functions, name).iter().find(|it| it.state == state).map(|it| it.id)
+}
+
 /// The modules that may have been active since `target` was, from the list before a rollback to it.
 /// A function remembers only its last two, so any other that was registered after `target` counts.
 fn passed_over(modules: &[ModuleView], target: ModuleId) -> Vec<ModuleId> {
@@ -130,8 +134,7 @@ fn passed_over(modules: &[ModuleView], target: ModuleId) -> Vec<ModuleId> {
 
 /// The module that the last change replaced, unless that changed only its strength.
 fn replaced_module(functions: &[FunctionView], name: &str) -> Option<ModuleId> {
-    let modules = modules_of(functions, name);
-    let id = |state| modules.iter().find(|it| it.state == state).map(|it| it.id);
+    let id = |state| module_in(functions, name, state);
     id(ModuleState::Before).filter(|&before| Some(before) != id(ModuleState::Active))
 }
 

@@ -31,12 +31,12 @@ impl Conflicts {
                 let why = format!("no merge function of {} has the module {module}", table.name);
                 invalid(FIELD, why)
             })?;
-            let mut version = RolledBack::new(module, period);
-            version.imported = catalog.table_settings(&table.name).imported();
-            Ok(version)
+            Ok(RolledBack::new(module, period))
         };
         let versions: Result<Vec<_>, RequestError> = ids.iter().map(version).collect();
-        Ok(versions?.into_iter().reduce(RolledBack::and))
+        let Some(mut all) = versions?.into_iter().reduce(RolledBack::and) else { return Ok(None) };
+        all.imported = catalog.table_settings(&table.name).imported();
+        Ok(Some(all))
     }
 
     pub(super) async fn unrestored(
