@@ -369,8 +369,8 @@ pub enum Refusal {
     /// read like this one (rule 10).
     #[error("the replica is rebuilding and cannot serve reads at this consistency level yet")]
     Rebuilding,
-    /// The replica lacks something that the session has seen. Nothing was changed.
-    #[error("the replica has not caught up with the session")]
+    /// The replica lacks something that the session or a write's context has seen. Nothing was changed.
+    #[error("the replica has not caught up with the session or the context")]
     Behind,
     /// The replica cannot read the request.
     #[error("malformed request: {0}")]

@@ -81,13 +81,13 @@ impl VnodeClock {
     /// Everything that this clock covers, as a context.
     #[must_use]
     pub fn to_context(&self) -> Context {
-        Context { seen: self.seen.clone() }
+        self.seen.clone().into()
     }
 
     /// The contiguous bases alone, as a context: what a reader's token starts from (rule 9).
     #[must_use]
     pub fn base_context(&self) -> Context {
-        Context { seen: self.seen.base() }
+        self.seen.base().into()
     }
 
     /// A digest of the clock's canonical bytes: equal clocks have equal digests.

@@ -26,6 +26,9 @@ const ENTRY_MARKER: u8 = 0x01;
 const ENTRY_EXPIRES: u8 = 0x02;
 const ENTRY_FLAGS: u8 = ENTRY_MARKER | ENTRY_EXPIRES;
 
+/// The first byte of a context, delta or token that starts with the dot of a prerequisite.
+const WITH_PREREQUISITE: u8 = 4;
+
 /// Fewest bytes of an encoded entry: flags, dot, stamp, length of the value.
 const ENTRY_MIN_BYTES: usize = 1 + 10 + 8 + 1;
 
@@ -49,7 +52,11 @@ impl Context {
     /// The context's canonical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        dots_to_bytes(&self.seen)
+        let mut out = Vec::with_capacity(1 + self.seen.encoded_len_hint());
+        self.encode_prerequisite(&mut out);
+        out.push(self.seen.version());
+        self.seen.encode(&mut out);
+        out
     }
 
     /// Reads a context back.
@@ -57,8 +64,26 @@ impl Context {
     /// # Errors
     /// Bytes that no context encodes to.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { seen: dots_from_bytes(bytes, "context")? })
+        let (prerequisite, at) = decode_prerequisite(bytes)?;
+        Ok(Self::from(dots_from_bytes(&bytes[at..], "context")?).after(prerequisite))
     }
+
+    pub(crate) fn encode_prerequisite(&self, out: &mut Vec<u8>) {
+        if let Some(dot) = self.prerequisite() {
+            out.push(WITH_PREREQUISITE);
+            dot.encode(out);
+        }
+    }
+}
+
+/// The prerequisite with which `bytes` start, if any, and the length of its encoding.
+pub(crate) fn decode_prerequisite(bytes: &[u8]) -> Result<(Option<Dot>, usize), DecodeError> {
+    if bytes.first() != Some(&WITH_PREREQUISITE) {
+        return Ok((None, 0));
+    }
+    let mut reader = Reader::new(bytes);
+    reader.u8("prerequisite")?;
+    Ok((Some(Dot::decode(&mut reader)?), reader.position()))
 }
 
 impl DotSet {
@@ -193,7 +218,7 @@ fn decode_context(header: u8, reader: &mut Reader<'_>) -> Result<Context, Decode
     if seen.is_empty() {
         return Err(reader.invalid("context of a row"));
     }
-    Ok(Context { seen })
+    Ok(seen.into())
 }
 
 fn decode_entries(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<Vec<Entry>, DecodeError> {
@@ -258,11 +283,12 @@ fn with_value(
 }
 
 impl Delta {
-    /// The delta's canonical bytes: those of the row that it is.
+    /// The delta's canonical bytes: its prerequisite, if any, and the row that it is.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let entries = std::slice::from_ref(&self.entry);
         let mut out = Vec::with_capacity(size_hint(entries, &self.context));
+        self.context.encode_prerequisite(&mut out);
         encode_parts(entries, &self.context, &mut out);
         out
     }
@@ -272,9 +298,12 @@ impl Delta {
     /// # Errors
     /// Bytes that no delta encodes to.
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let (mut entries, context) = Row::from_plain_bytes(bytes)?.into_parts();
+        let (prerequisite, at) = decode_prerequisite(bytes)?;
+        let rest = (at > 0).then(|| bytes.slice(at..));
+        let row = Row::from_plain_bytes(rest.as_ref().unwrap_or(bytes))?;
+        let (mut entries, context) = row.into_parts();
         match (entries.pop(), entries.is_empty()) {
-            (Some(entry), true) => Ok(Self { entry, context }),
+            (Some(entry), true) => Ok(Self { entry, context: context.after(prerequisite) }),
             _ => Err(DecodeError::Invalid { at: 0, what: "number of entries of a delta" }),
         }
     }

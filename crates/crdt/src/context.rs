@@ -6,6 +6,8 @@ use crate::{Covers, Dot, DotSet, VnodeClock};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Context {
     pub(crate) seen: DotSet,
+    /// See [`Self::prerequisite`]. It is boxed because nearly no context has one.
+    pub(crate) prerequisite: Option<Box<Dot>>,
 }
 
 impl Context {
@@ -40,7 +42,29 @@ impl Context {
     /// does not cover (rule 5).
     #[must_use]
     pub fn stripped(&self, clock: &VnodeClock) -> Self {
-        Self { seen: self.seen.above_base_of(&clock.seen) }
+        self.seen.above_base_of(&clock.seen).into()
+    }
+
+    /// The write that replaces what this context's holder has seen besides its dots. A replica must
+    /// have it before it applies a write with this context (rule 9). The contexts in a row have none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn prerequisite(&self) -> Option<Dot> {
+        self.prerequisite.as_deref().copied()
+    }
+
+    /// Sets the [prerequisite](Self::prerequisite).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after(self, prerequisite: Option<Dot>) -> Self {
+        Self { prerequisite: prerequisite.map(Box::new), ..self }
+    }
+
+    /// The [prerequisite](Self::prerequisite), if a replica with this clock lacks it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unmet_by(&self, clock: &VnodeClock) -> Option<Dot> {
+        self.prerequisite().filter(|dot| !clock.contains(*dot))
     }
 
     /// The dots, by actor.
@@ -52,13 +76,13 @@ impl Context {
 
 impl From<DotSet> for Context {
     fn from(seen: DotSet) -> Self {
-        Self { seen }
+        Self { seen, prerequisite: None }
     }
 }
 
 impl FromIterator<Dot> for Context {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
-        Self { seen: dots.into_iter().collect() }
+        DotSet::from_iter(dots).into()
     }
 }
 

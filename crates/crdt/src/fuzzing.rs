@@ -46,7 +46,9 @@ pub fn dots(bytes: &[u8]) {
 pub fn row(bytes: &[u8]) {
     let shared = Bytes::copy_from_slice(bytes);
     let Ok(row) = Row::from_bytes(&shared) else {
-        assert!(Delta::from_bytes(&shared).is_err());
+        if let Ok(delta) = Delta::from_bytes(&shared) {
+            assert!(delta.context.prerequisite().is_some() && delta.to_bytes() == bytes);
+        }
         return;
     };
     assert_eq!(row.to_bytes(), bytes);

@@ -81,7 +81,7 @@ impl Delta {
     /// The delta as a row: joining it into a row that only covers its own context is applying it.
     #[must_use]
     pub fn into_row(self) -> Row {
-        Row::of_one(self.entry, self.context)
+        Row::of_one(self.entry, self.context.after(None))
     }
 }
 
@@ -227,7 +227,7 @@ impl Row {
             seen = seen.counted();
             seen.union_with(&dots(false));
         }
-        Context { seen }
+        seen.into()
     }
 
     /// Everything that a replica with this row and clock covers for the row, as one context.
@@ -411,7 +411,7 @@ impl Row {
             && only.dot != delta.entry.dot
             && delta.context.contains(only.dot)
         {
-            (*only, self.context) = (delta.entry, delta.context);
+            (*only, self.context) = (delta.entry, delta.context.after(None));
             return self.write_contexts.join(&WriteContexts::default(), &self.entries);
         }
         self.absorb(policy, delta.into_row());

@@ -25,7 +25,7 @@
 
 use crate::fold::Records;
 use crate::write_contexts::{ranges, without_gaps};
-use crate::{Context, DotSet, Row, RowVersion};
+use crate::{Context, Dot, DotSet, Row, RowVersion};
 
 /// With more siblings between its dots, closing the other gaps would not make a context short.
 const MAX_OPEN_GAPS: u64 = 8;
@@ -36,6 +36,8 @@ const MAX_OPEN_GAPS: u64 = 8;
 pub struct Shortening {
     added: DotSet,
     forgotten: DotSet,
+    /// A prerequisite that every replica has.
+    met: Option<Dot>,
 }
 
 impl Shortening {
@@ -45,6 +47,7 @@ impl Shortening {
         let needed = Records::of(row).replaced_by(&context.seen);
         context.seen = context.seen.difference(&self.forgotten.difference(&needed));
         context.seen.union_with(&self.added);
+        context.prerequisite.take_if(|it| self.met == Some(**it));
     }
 }
 
@@ -85,13 +88,15 @@ impl RowVersion {
         let folds = Records::of(&self.row);
         let spared = self.entry_dots().difference(&context.seen);
         let open_gaps = spared.intersection(&without_gaps(&context.seen.counted())).len();
+        let met = context.prerequisite().filter(|dot| self.clock.contains(*dot));
         if folds.is_empty() && open_gaps <= MAX_OPEN_GAPS {
-            return Shortening { added: self.absent_within(context), ..Shortening::default() };
+            return Shortening { added: self.absent_within(context), met, ..Shortening::default() };
         }
         let mut needed = folds.replaced_by(&context.seen);
         needed.union_with(&self.entry_dots());
         Shortening {
             forgotten: context.seen.counted().difference(&needed),
+            met,
             ..Shortening::default()
         }
     }

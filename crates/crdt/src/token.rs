@@ -4,7 +4,7 @@ use meridian_types::TableId;
 use meridian_types::varint::{DecodeError, Reader, put_u64};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::codec::check_version;
+use crate::codec::{check_version, decode_prerequisite};
 use crate::{Context, CounterSet, DotSet, packing};
 
 /// Bytes of the authentication code: BLAKE3's output cut to 128 bits.
@@ -129,6 +129,7 @@ impl ContextToken {
         context: &Context,
         encode: impl Fn(&CounterSet, &mut Vec<u8>),
     ) -> Self {
+        context.encode_prerequisite(&mut out);
         out.push(context.seen.version());
         put_u64(&mut out, u64::from(scope.table.0));
         out.extend_from_slice(&xxh3_64(scope.key).to_be_bytes());
@@ -151,6 +152,8 @@ impl ContextToken {
         let token = Self::split_version(token).map_or(token, |(_, sealed)| sealed);
         let mut reader = Reader::new(token);
         let is_packed = read_unpacked_len(token, &mut reader)?.is_some();
+        let (prerequisite, len) = decode_prerequisite(&token[reader.position()..])?;
+        reader.take(len, "prerequisite")?;
         let version = reader.u8("version of a context")?;
         check_version("context", version)?;
         let given = TableId(reader.u32("table of a context")?);
@@ -169,7 +172,7 @@ impl ContextToken {
         if !key.verifies(given_mac, |key| mac(key, scope, signed)) {
             return Err(TokenError::Forged);
         }
-        Ok(Context { seen })
+        Ok(Context::from(seen).after(prerequisite))
     }
 
     /// The length of a token without packing. Limits count this, because a write stores its context

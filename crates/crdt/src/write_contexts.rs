@@ -40,7 +40,7 @@ impl WriteContexts {
 
     fn insert(&mut self, dot: Dot, context: &Context) {
         if let Err(at) = self.0.binary_search_by_key(&dot, |(dot, _)| *dot) {
-            self.0.insert(at, (dot, context.clone()));
+            self.0.insert(at, (dot, context.seen.clone().into()));
         }
     }
 

@@ -91,6 +91,10 @@ pub enum StoreError {
         /// The write.
         dot: Dot,
     },
+    /// The write's context has a prerequisite that this replica lacks (rule 9). Nothing was changed; it
+    /// may be tried again when that write has arrived.
+    #[error("the write must follow write {0}, which this replica has not received yet")]
+    Premature(Dot),
     /// The write is of a life that its node has ended, which the replicas are closing or have closed,
     /// and it is not among those that were applied (rule 13). Nothing was changed. Once the life is
     /// closed here as well, the write is taken for known.

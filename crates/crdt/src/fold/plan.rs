@@ -97,7 +97,7 @@ impl RowVersion {
             filler = filler.intersection(&without_gaps(&lineage));
         }
         lineage.union_with(&filler.difference(&staying));
-        Context { seen: lineage }
+        lineage.into()
     }
 }
 

@@ -433,7 +433,7 @@ fn decode_vnode(
         next = at + 1;
         used[at] = true;
     }
-    Ok(SeenVnode { keyspace, vnode, dots: Context { seen: dots }, partial: head & 1 == 1 })
+    Ok(SeenVnode { keyspace, vnode, dots: dots.into(), partial: head & 1 == 1 })
 }
 
 /// The same dots, and where an actor's lie scattered, those between them that `known` has as well.
@@ -449,7 +449,7 @@ fn filled(dots: &Context, known: &Context) -> Context {
             out.insert_counters(actor, counters);
         }
     }
-    Context { seen: out }
+    out.into()
 }
 
 impl VnodeClock {

@@ -109,6 +109,26 @@ fn deltas() {
 }
 
 #[test]
+fn prerequisites() {
+    let plain = Context::from_iter([dot(1)]);
+    let context = plain.clone().after(Some(other_dot(7)));
+    let prefix = ["04", OTHER, "07"].concat();
+    assert_eq!(hex(&context.to_bytes()), format!("{prefix}{}", hex(&plain.to_bytes())));
+    assert_eq!(Context::from_bytes(&context.to_bytes()).as_ref(), Ok(&context));
+
+    let (key, scope) = (TokenKey::derive(b"secret"), TokenScope { table: TableId(7), key: b"k" });
+    let token = ContextToken::seal(&key, scope, &context).into_bytes();
+    assert!(hex(&token).starts_with(&prefix));
+    assert_eq!(ContextToken::open(&key, scope, &token).as_ref(), Ok(&context));
+    assert!(ContextToken::open(&key, scope, &token[prefix.len() / 2..]).is_err());
+
+    let [delta, without] = [context, plain].map(|context| Delta { entry: entry(2, None), context });
+    assert_eq!(hex(&delta.to_bytes()), format!("{prefix}{}", hex(&without.to_bytes())));
+    assert_eq!(Delta::from_bytes(&delta.to_bytes().into()).as_ref(), Ok(&delta));
+    assert_eq!(delta.into_row(), without.into_row());
+}
+
+#[test]
 fn tokens() {
     let key = TokenKey::derive(b"golden");
     let scope = TokenScope { table: TableId(300), key: b"key" };

@@ -293,7 +293,7 @@ impl Subsystems {
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
         let partial = build!(PartialContexts { env store replica resolver read_coordinator });
-        let long = build!(LongContexts { resolver direct });
+        let long = build!(LongContexts { cluster resolver direct });
         let committer =
             build!(Committer { drain folder partial long direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans

@@ -159,6 +159,7 @@ impl Replica {
                 invalid("keys", "the keys of a transaction must share one hash slot")
             }
             (_, Refusal::StaleEpoch { .. }) => RequestError::OwnersChanged { level, write: false },
+            (_, Refusal::Behind) => RequestError::SessionBehind { level },
             // The write that broke the WAL may still be in it.
             (StoreError::Storage(meridian_lsm::Error::Poisoned { .. }), _) => {
                 RequestError::Storage { why: error.to_string(), effect: Effect::Unknown }
@@ -181,6 +182,7 @@ impl Replica {
             StoreError::TooManyReserved { .. } => Refusal::Overloaded,
             StoreError::BehindPull { .. } | StoreError::Fenced { .. } => Refusal::Rebuilding,
             StoreError::Void { .. } => Refusal::GivenUp,
+            StoreError::Premature(_) => Refusal::Behind,
             StoreError::Left { .. } => {
                 Refusal::StaleEpoch { asked: Epoch(0), has: Gate::CLOSED.fence }
             }

@@ -365,6 +365,10 @@ impl AtomicBatches {
         };
         let context =
             if let WriteContext::Seen(seen) = context { seen } else { Context::default() };
+        // A logged batch cannot be refused, so the replica that reserves its dot must be able to apply it.
+        if let Some(prerequisite) = context.prerequisite() {
+            seen.get_or_insert_default().insert(prerequisite);
+        }
         let replaced = found.filter(|_| table.def.options.policy == ConflictPolicy::Lww);
         let entries = replaced.iter().flat_map(|(row, _)| row.entries());
         let floor = entries.map(|entry| entry.stamp.later()).max().unwrap_or_default();

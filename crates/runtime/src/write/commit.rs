@@ -54,7 +54,7 @@ impl Committer {
         }
         let mut reply = match task.strategy {
             Strategy::Quorum(command) => {
-                Reply::Value(self.direct.write(scope, task, command).await?)
+                Reply::Value(self.direct.write(scope, task, command).await?.0)
             }
             Strategy::Log(command) => {
                 Reply::Value(Box::pin(self.logged.write(scope, task, command)).await?)

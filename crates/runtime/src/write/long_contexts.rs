@@ -2,8 +2,8 @@
 //!
 //! A long context lists its client's old values, which an unreachable replica may still hold. A
 //! tombstone takes over that list, and the client goes on from its latest put. The tombstone removes
-//! nothing that the put has not removed. No later put of that client covers it, so it stays in the row
-//! until every replica has it.
+//! nothing that the put has not removed. It is the [prerequisite](Context::prerequisite) of the client's
+//! later puts, so no replica shows one of those beside the old values.
 
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use bytes::Bytes;
 use meridian_crdt::Context;
 use meridian_service::{Outcome, Results};
 use meridian_types::ConflictPolicy;
+use meridian_wire::replica::PREREQUISITES_SINCE;
 
 use super::commit::Task;
 use super::order::DirectWrites;
 use super::plan::Strategy;
 use super::scope::{Origin, Scope};
+use crate::cluster::ClusterView;
 use crate::command::{Action, Reply, Resolver, ValueCommand};
 
 /// A longer token is replaced.
@@ -26,6 +28,7 @@ const MIN_GAPS: usize = 64;
 
 /// Moves long contexts from replies into tombstones.
 pub(crate) struct LongContexts {
+    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) direct: Arc<DirectWrites>,
 }
@@ -61,7 +64,10 @@ impl LongContexts {
             return None;
         };
         let table = task.table;
-        if table.def.options.policy != ConflictPolicy::Siblings || task.strategy.is_serial() {
+        if table.def.options.policy != ConflictPolicy::Siblings
+            || task.strategy.is_serial()
+            || !self.cluster.all_speak(PREREQUISITES_SINCE)
+        {
             return None;
         }
         let action = Action::Delete { reports_existed: false };
@@ -75,8 +81,9 @@ impl LongContexts {
         }
         tombstone.context.clone_from(&write.context);
         let origin = Origin { may_repeat: false, attempt: None, ..*scope.origin };
-        self.direct.write(Scope { origin: &origin, ..scope }, task, &tombstone).await.ok()?;
-        let short = Context::from(returned.dots().difference(given.dots()));
+        let scope = Scope { origin: &origin, ..scope };
+        let dot = self.direct.write(scope, task, &tombstone).await.ok()?.1?;
+        let short = Context::from(returned.dots().difference(given.dots())).after(Some(dot));
         Some(self.resolver.seal(table, &write.key, &short))
     }
 }

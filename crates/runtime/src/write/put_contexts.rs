@@ -63,14 +63,14 @@ impl PutContexts {
         put: Dot,
         seen: &mut Context,
     ) {
-        if table.def.options.policy != ConflictPolicy::Siblings || seen.gaps() <= MAX_GAPS {
+        if table.def.options.policy != ConflictPolicy::Siblings || is_short(seen, MAX_GAPS) {
             return;
         }
         // A task must not keep the request's buffer.
         let row = self.store.row_key(&table.def, Bytes::copy_from_slice(key));
         let Some(version) = self.read(&row) else { return };
         version.close_gaps(seen);
-        if seen.gaps() <= MAX_CONTENDED_GAPS {
+        if is_short(seen, MAX_CONTENDED_GAPS) {
             return;
         }
         let (mut tasks, now) = (self.tasks.lock(), self.env.now());
@@ -87,7 +87,7 @@ impl PutContexts {
             tasks.pop_front();
         }
         let replicas = table.keyspace.placement.replicas(row.vnode);
-        if seen.gaps() <= MAX_CONTENDED_GAPS
+        if is_short(seen, MAX_CONTENDED_GAPS)
             || tasks.len() >= MAX_TASKS
             || !replicas.all().iter().all(|node| self.cluster.is_alive(*node))
         {
@@ -174,3 +174,8 @@ impl PutContexts {
 }
 
 spawner!(PutContexts);
+
+/// A prerequisite stands for many gaps, and is dropped by the same check.
+fn is_short(seen: &Context, max_gaps: usize) -> bool {
+    seen.gaps() <= max_gaps && seen.prerequisite().is_none()
+}

@@ -19,14 +19,23 @@ impl Chain {
         Self { table: table.clone(), context: None, node: 1, level: ConsistencyLevel::All }
     }
 
-    /// Returns the size of the next context.
-    fn put(&mut self, cluster: &Cluster, value: &str) -> usize {
+    fn request(&self, value: &str) -> Request {
         let Request::Put(mut put) = put("key", value, self.level) else { panic!() };
         (put.table, put.item.context, put.with_context) =
-            (self.table.clone(), self.context.take(), true);
-        let done = cluster.world.run(cluster.call(self.node, Request::Put(put)));
+            (self.table.clone(), self.context.clone(), true);
+        Request::Put(put)
+    }
+
+    /// Returns the size of the next context.
+    fn put(&mut self, cluster: &Cluster, value: &str) -> usize {
+        let done = cluster.world.run(cluster.call(self.node, self.request(value)));
         let Ok(Outcome::Put(done)) = done else { panic!("{done:?}") };
         self.context.insert(done.context.unwrap()).len()
+    }
+
+    /// Whether the token has a prerequisite, as `docs/formats/rows.md` says.
+    fn has_prerequisite(&self) -> bool {
+        self.context.as_ref().unwrap()[0] == 4
     }
 }
 
@@ -103,11 +112,7 @@ fn a_long_context_is_packed_and_stays_exact_on_the_other_side_of_a_partition() {
     }
     assert!(size < 200, "{size} bytes for 300 gaps");
 
-    let values = |level| {
-        let mut values = cluster.get(3, "key", level);
-        values.sort();
-        values
-    };
+    let values = |level| values(&cluster, 3, level);
     (ann.node, ann.level) = (3, ConsistencyLevel::One);
     ann.put(&cluster, "ann moved");
     assert_eq!(values(ConsistencyLevel::One), ["ann moved", "bob before"]);
@@ -115,39 +120,75 @@ fn a_long_context_is_packed_and_stays_exact_on_the_other_side_of_a_partition() {
     assert_eq!(values(ConsistencyLevel::All), ["ann moved", "bob"]);
 }
 
-#[test]
-fn a_context_stays_bounded_in_a_partition_and_leaves_no_old_value_behind() {
-    let cluster = Cluster::of(3);
+/// Ann and Bob overwrite their values without node 3, until Ann's context has started again.
+fn restarted_in_a_partition(cluster: &Cluster) -> Chain {
     let (mut ann, mut bob) = (Chain::new(&cities()), Chain::new(&cities()));
-    ann.put(&cluster, "ann before");
-    bob.put(&cluster, "bob before");
+    ann.put(cluster, "ann before");
+    bob.put(cluster, "bob before");
     cluster.world.pass(5_000);
     cluster.world.island.lock().insert(NodeId(3));
     (ann.level, bob.level) = (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum);
     let mut size = 0;
     for round in 0.. {
-        let before = std::mem::replace(&mut size, ann.put(&cluster, "ann"));
+        let before = std::mem::replace(&mut size, ann.put(cluster, "ann"));
         assert!(size <= 1_024, "{size} bytes after {round} rounds");
         if size + 500 < before {
             break;
         }
         // Irregular turns pack badly, so the limit is reached sooner.
-        (0..=meridian_base::random::nth(round) % 3).for_each(|_| _ = bob.put(&cluster, "bob"));
+        (0..=meridian_base::random::nth(round) % 3).for_each(|_| _ = bob.put(cluster, "bob"));
     }
-    let values = |node, level| {
-        let mut values = cluster.get(node, "key", level);
-        values.sort();
-        values
-    };
-    ann.put(&cluster, "ann after");
-    assert_eq!(values(1, ConsistencyLevel::Quorum), ["ann after", "bob"]);
+    ann.put(cluster, "ann after");
+    assert_eq!(values(cluster, 1, ConsistencyLevel::Quorum), ["ann after", "bob"]);
+    ann
+}
 
-    (ann.node, ann.level) = (3, ConsistencyLevel::One);
-    ann.put(&cluster, "ann moved");
-    assert!(values(3, ConsistencyLevel::One).iter().any(|it| it == "bob before"));
-    failover::heal(&cluster);
+fn values(cluster: &Cluster, node: u32, level: ConsistencyLevel) -> Vec<String> {
+    let mut values = cluster.get(node, "key", level);
+    values.sort();
+    values
+}
+
+#[test]
+fn a_replica_that_catches_up_never_shows_a_clients_old_value_beside_its_new_one() {
+    let cluster = Cluster::of(3);
+    let mut ann = restarted_in_a_partition(&cluster);
+    cluster.world.island.lock().clear();
+    for round in 0..2_000 {
+        ann.put(&cluster, "ann last");
+        let shown = values(&cluster, 3, ConsistencyLevel::One);
+        let of_ann = shown.iter().filter(|it| it.starts_with("ann")).count();
+        assert_eq!(of_ann, 1, "{shown:?} in round {round}");
+        cluster.world.pass(10);
+    }
     cluster.world.pass(120_000);
     for node in 1..=3 {
-        assert_eq!(values(node, ConsistencyLevel::One), ["ann moved", "bob"], "node {node}");
+        assert_eq!(values(&cluster, node, ConsistencyLevel::One), ["ann last", "bob"], "{node}");
+    }
+    for _ in 0..3 {
+        ann.put(&cluster, "ann last");
+        sync(&cluster);
+        cluster.world.pass(10_000);
+    }
+    assert!(!ann.has_prerequisite(), "every replica has confirmed it");
+}
+
+#[test]
+fn a_restarted_context_is_refused_where_it_cannot_replace_its_clients_old_value() {
+    let cluster = Cluster::of(3);
+    let mut ann = restarted_in_a_partition(&cluster);
+    assert!(ann.has_prerequisite());
+    // Node 3 would forward the put while it takes the others for alive.
+    cluster.world.pass(60_000);
+    (ann.node, ann.level) = (3, ConsistencyLevel::One);
+    let refused = cluster.world.run(cluster.call(3, ann.request("ann moved")));
+    assert!(matches!(refused, Err(RequestError::SessionBehind { .. })), "{refused:?}");
+    assert_eq!(values(&cluster, 3, ConsistencyLevel::One), ["ann before", "bob before"]);
+
+    failover::heal(&cluster);
+    ann.put(&cluster, "ann moved");
+    cluster.world.pass(120_000);
+    for node in 1..=3 {
+        assert_eq!(values(&cluster, node, ConsistencyLevel::One), ["ann moved", "bob"], "{node}");
     }
 }

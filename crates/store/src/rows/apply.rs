@@ -21,7 +21,7 @@ use crate::vnode::retired::RetiredActors;
 use crate::write::Writer;
 use crate::write::boundaries::Boundaries;
 use crate::write::group::{StagedGroup, store_delta};
-use crate::write::guard::{VnodeGuard, refuse_behind_pull};
+use crate::write::guard::{VnodeGuard, refuse_behind_pull, refuse_premature};
 
 /// An applied delta.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,7 @@ impl ReplicaWrites<'_> {
         let dot = delta.entry.dot;
         let Some(place) = place else { return self.apply_to_dropped(row, dot) };
         let mut vnode = self.writer.lock_owned(&place.table.vnodes, place.vnode)?;
-        let new = self.is_new(&vnode, &place, dot)?;
+        let new = self.is_new(&vnode, &place, delta)?;
         vnode.receipt = self.minter.row_receipt(write_id, (&place, delta), now);
         if new {
             if !vnode.closings.is_open() {
@@ -115,9 +115,11 @@ impl ReplicaWrites<'_> {
         Ok(Applied { new, commit: vnode.commit() })
     }
 
-    /// Returns false for a duplicate. Refuses a dot that is void, or that a full sync has passed.
-    fn is_new(&self, vnode: &Vnode, place: &Place, dot: Dot) -> Result<bool, StoreError> {
+    /// Returns false for a duplicate. Refuses a dot that is void or premature, or that a full sync has passed.
+    fn is_new(&self, vnode: &Vnode, place: &Place, delta: &Delta) -> Result<bool, StoreError> {
+        let dot = delta.entry.dot;
         if !vnode.clock().contains(dot) {
+            refuse_premature(vnode, &delta.context)?;
             return refuse_behind_pull(vnode, place, dot, None).map(|()| true);
         }
         if !self.retired.has_applied(vnode, dot)? {
@@ -198,7 +200,7 @@ impl ReplicaWrites<'_> {
                 self.counters.duplicates.add();
                 continue;
             }
-            if !self.is_new(vnode, &place, dot)? {
+            if !self.is_new(vnode, &place, delta)? {
                 continue;
             }
             bounds = bounds.max(self.minter.admit_stamp(&place, vnode, delta.entry.stamp, now)?);

@@ -16,6 +16,7 @@ use crate::tables::table::{Place, proven};
 use crate::vnode::locks::Vnode;
 use crate::write::Writer;
 use crate::write::group::{StagedGroup, store_delta};
+use crate::write::guard::refuse_premature;
 
 /// What a write replaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -246,7 +247,9 @@ pub(crate) fn context_of(
             Ok((discards::context_over(&row, seen), None))
         }
         (ConflictPolicy::Lww, _) | (_, WriteContext::None) => Ok((Context::default(), None)),
-        (_, WriteContext::Seen(context)) => Ok((context, None)),
+        (_, WriteContext::Seen(context)) => {
+            refuse_premature(vnode, &context).map(|()| (context, None))
+        }
         (_, WriteContext::WhatIsHere) => {
             let row = place.table.row_now(&place.key)?;
             let context = match vnode.may_have_orphans() {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use meridian_crdt::discards::Discard;
-use meridian_crdt::{Dot, DotSet, Entry, Row, VnodeClock};
+use meridian_crdt::{Context, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Tree, WriteBatch};
 use meridian_types::{Hlc, Millis, Mutation, broken};
 use parking_lot::MutexGuard;
@@ -459,6 +459,11 @@ impl<'a> VnodeGuard<'a> {
     fn add_dots(&self, batch: &mut WriteBatch, dots: &DotSet) {
         batch.merge(self.records(), records::clock_key(self.id().0, self.id().1), dots.to_bytes());
     }
+}
+
+/// Refuses a write that would be shown beside the old values which its prerequisite removes.
+pub(crate) fn refuse_premature(vnode: &Vnode, context: &Context) -> Result<(), StoreError> {
+    context.unmet_by(vnode.clock()).map_or(Ok(()), |dot| Err(StoreError::Premature(dot)))
 }
 
 /// Refuses a write to a row that a running full sync has passed, if its peer had seen the write.

@@ -72,6 +72,9 @@ pub const FORGETS_SINCE: u32 = 6;
 /// The first version whose nodes open packed context tokens.
 pub const PACKED_CONTEXTS_SINCE: u32 = 6;
 
+/// The first version whose nodes read a context or a delta with a prerequisite.
+pub const PREREQUISITES_SINCE: u32 = 6;
+
 /// The first version whose nodes propose SERIAL writes in the coordinator's datacenter, commit them
 /// early, and found a Paxos group with its first ballot.
 pub const SHORT_SERIAL_SINCE: u32 = 6;

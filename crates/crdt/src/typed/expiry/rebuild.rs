@@ -137,7 +137,7 @@ impl<'a> Rebuild<'a> {
                 let saved = (subkey.list_position().cloned().unwrap_or_default(), value.clone());
                 let value = stream::restored(&saved, live.as_ref(), &self.header)?;
                 let equal = replaced.iter().filter(|it| it.value.as_ref() == Some(&value));
-                let context = Context { seen: equal.map(|entry| entry.dot).collect() };
+                let context = equal.map(|entry| entry.dot).collect();
                 let own = (self.mint)();
                 for added in stream::added_by(&saved, live.as_ref())? {
                     // The mark's header would replace a header that its context named.

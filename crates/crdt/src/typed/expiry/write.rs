@@ -239,7 +239,7 @@ pub(crate) fn sparing(delta: Delta, row: &Row, kept: &DotSet) -> Delta {
     }
     let mut seen = delta.context.dots().counted();
     row.entries().iter().for_each(|entry| _ = seen.insert(entry.dot));
-    Delta { context: Context { seen: seen.difference(kept) }, ..delta }
+    Delta { context: Context::from(seen.difference(kept)), ..delta }
 }
 
 fn union(masks: &[&Mask]) -> Mask {

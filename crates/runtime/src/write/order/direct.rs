@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::message::NamedWrite;
+use meridian_crdt::Dot;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Minted};
 use meridian_types::{ConsistencyLevel, RowKey, WriteId};
@@ -33,13 +34,13 @@ pub(crate) struct DirectWrites {
 }
 
 impl DirectWrites {
-    /// Evaluates a command, gives its write a dot, and waits for the level.
+    /// Evaluates a command, gives its write a dot, and waits for the level. Returns that dot too.
     pub(in crate::write) async fn write(
         &self,
         scope: Scope<'_>,
         Task { table, vnode, .. }: Task<'_>,
         command: &ValueCommand,
-    ) -> Result<ValueReply, RequestError> {
+    ) -> Result<(ValueReply, Option<Dot>), RequestError> {
         let (keyspace, level) = (table.def.keyspace, command.level);
         if let Some(seen) = scope.session.and_then(|it| it.need(keyspace, vnode, level).dots) {
             Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
@@ -52,7 +53,7 @@ impl DirectWrites {
         let (mut reply, write) = self.rows.evaluate(table, (command, edit), found.as_ref())?;
         // Concurrent deletes could all claim to have removed the value.
         reply.existed.take_if(|_| !command.action.reads_expiry());
-        let Some(write) = write else { return Ok(reply) };
+        let Some(write) = write else { return Ok((reply, None)) };
         let (budget, row) = (&scope.budget, row_of(table, vnode, command));
         let mut claim = None;
         if let Some(id) = command.write_id {
@@ -79,7 +80,7 @@ impl DirectWrites {
             session.note_written(keyspace, vnode, written.done.dot, level);
         }
         let context = self.rows.written_context(table, command, written.done.dot, written.context);
-        Ok(ValueReply { context, stamp: written.done.stamp, ..reply })
+        Ok((ValueReply { context, stamp: written.done.stamp, ..reply }, Some(written.done.dot)))
     }
 
     /// Stores a write under a new dot, unless it cannot meet its level, and starts to replicate it.
