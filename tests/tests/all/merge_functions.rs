@@ -160,6 +160,7 @@ async fn a_rollback_past_several_versions_lists_the_keys_of_each() -> Result<()>
     let modules = report["modules"].as_array().unwrap().iter().map(|it| it.as_str().unwrap());
     let modules = Vec::from_iter(modules).join(" ");
     assert_eq!(meridian(&format!("merge unrestored game {modules}"))?, report);
+    assert_eq!(meridian("merge unrestored game")?, report);
 
     // A rollback by one step does not return to the versions that the first one has dealt with.
     register("fourth", "min")?;

@@ -127,7 +127,8 @@ pub(super) async fn activate(
 
 /// The answer to a promotion or rollback, which names the version that is active afterwards.
 pub(super) fn activated(name: &str, functions: &[FunctionView]) -> (Value, String) {
-    let (mut json, mut told) = (functions_json(functions), listing(functions));
+    let changed = Vec::from_iter(functions.iter().filter(|it| it.name == name).cloned());
+    let (mut json, mut told) = (functions_json(functions), listing(&changed));
     if let Some(ModuleView { id, strength, .. }) = active_module(functions, name) {
         let id = id.to_string();
         told = format!("{told}\n{name} now uses module {}, as a {strength}", &id[..DIGITS]);

@@ -41,7 +41,7 @@ pub(super) struct UnrestoredArgs {
     /// Function name.
     name: String,
     /// Prefixes of the BLAKE3 hashes of the modules that were rolled back. Default: the module that
-    /// was active before this one.
+    /// was active before this one, and those that were registered between the two.
     modules: Vec<String>,
     /// Read only this table.
     #[arg(long)]
@@ -102,10 +102,13 @@ pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), 
 pub(super) async fn list(args: UnrestoredArgs, output: Output) -> Result<(), Failure> {
     let UnrestoredArgs { name, mut modules, table, listing } = args;
     let functions = registered::ask(MergeFunctions::List, &listing.connect).await?;
+    let mut between = Vec::new();
     if modules.is_empty() {
         modules.push(String::new());
+        between = registered_between(modules_of(&functions, &name));
     }
     let modules = modules.iter().map(|digits| chosen(&functions, &name, digits));
+    let modules = modules.chain(between.into_iter().map(Ok));
     let mut report = Report::new(&name, &modules.collect::<Result<_, _>>()?, &listing, output);
     report.read(table).await;
     super::answer(output, &report.json(), report.text())?;
@@ -130,6 +133,13 @@ fn passed_over(modules: &[ModuleView], target: ModuleId) -> Vec<ModuleId> {
         return Vec::new();
     }
     later.iter().chain(rest.iter().filter(|it| was_chosen(it))).map(|it| it.id).collect()
+}
+
+/// The modules that were registered after the active one and before the one that it replaced. The
+/// last change may have been a rollback past them.
+fn registered_between(modules: &[ModuleView]) -> Vec<ModuleId> {
+    let later = modules.iter().take_while(|it| it.state != ModuleState::Active);
+    later.skip_while(|it| it.state != ModuleState::Before).skip(1).map(|it| it.id).collect()
 }
 
 /// The module that the last change replaced, unless that changed only its strength.
