@@ -2,18 +2,18 @@
 //!
 //! A restore or an import stores values as new writes, so no row shows which version made them. The
 //! list of keys that a rollback does not restore reads the record, and calls none of them clean.
+//! Until the catalog has it, the node keeps it in its metadata.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use meridian_coordinator::majority::Datacenters;
-use meridian_service::{CallContext, RequestError};
-use meridian_store::Store;
+use meridian_service::{CallContext, Effect, RequestError};
+use meridian_store::{Store, StoreError};
 use meridian_types::{Catalog, Millis, TableName, TableSettings};
 use meridian_wire::operations::{ImportRowsRequest, ImportRowsResponse};
 use meridian_wire::replica::FOLD_MARKS_SINCE;
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, Notify};
 
 use super::Schema;
 use crate::backup::Importer;
@@ -23,6 +23,9 @@ use crate::load::Budget;
 
 const RETRY_MS: u64 = 5_000;
 
+/// The time of each table's import that the catalog lacks.
+type Owed = BTreeMap<TableName, Millis>;
+
 /// Records imports before it passes them on.
 pub(crate) struct ImportAdmin {
     pub(crate) env: Arc<Env>,
@@ -30,8 +33,9 @@ pub(crate) struct ImportAdmin {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) schema: Arc<Schema>,
     pub(crate) importer: Arc<Importer>,
-    /// The tables that have a task.
-    pub(crate) recording: Mutex<BTreeSet<TableName>>,
+    /// Held while the node's record is changed.
+    pub(crate) changing: Mutex<()>,
+    pub(crate) attempted: Notify,
 }
 
 impl ImportAdmin {
@@ -44,40 +48,59 @@ impl ImportAdmin {
         let budget = Budget::new(&context, self.env.now());
         if let Ok(table) = request.table.parse::<TableName>()
             && let Some(at) = unrecorded(&self.store.catalog(), &table, self.env.wall())
-            && self.recording.lock().insert(table.clone())
         {
-            let first = budget.half(self.env.now()).left(self.env.now());
-            let (attempted, attempt) = oneshot::channel();
-            self.spawn(|this| {
-                Self::keep_trying(Arc::downgrade(&this), (table, at), first, attempted)
-            });
-            _ = attempt.await;
+            let (name, _retry) = (table.clone(), Retry(&self.attempted));
+            if self.change(move |owed| _ = owed.entry(name).or_insert(at)).await? {
+                self.settle(&budget.half(self.env.now()).left(self.env.now()), table, at).await;
+            }
         }
         Arc::clone(&self.importer).rows(budget.left(self.env.now()), request).await
     }
 
-    /// The reference is weak so that a waiting task does not keep a stopped node's store open.
-    async fn keep_trying(
-        admin: Weak<Self>,
-        (table, at): (TableName, Millis),
-        first: CallContext,
-        attempted: oneshot::Sender<()>,
-    ) {
-        let mut first = Some((first, attempted));
-        while let Some(this) = admin.upgrade() {
-            let (call, attempted) = first.take().unzip();
-            if this.record(&call.unwrap_or_else(|| this.env.new_call()), &table, at).await {
-                this.recording.lock().remove(&table);
-                return;
+    /// Repeats the attempts that have failed, also those from before a restart.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            let owed = self.off_thread(|this| load(&this.store)).await;
+            if matches!(&owed, Ok(Ok(owed)) if owed.is_empty()) {
+                self.attempted.notified().await;
             }
-            let pause = this.env.sleep(this.env.now().plus(RETRY_MS));
-            drop((this, attempted));
-            pause.await;
+            self.env.pause(RETRY_MS).await;
+            for (table, at) in owed.into_iter().flatten().flatten() {
+                self.settle(&self.env.new_call(), table, at).await;
+            }
         }
+    }
+
+    async fn settle(self: &Arc<Self>, call: &CallContext, table: TableName, at: Millis) {
+        if self.record(call, &table, at).await {
+            // After a failure, the next attempt finds that the catalog has it.
+            _ = self.change(move |owed| _ = owed.remove(&table)).await;
+        }
+    }
+
+    /// Changes the node's record durably. Returns whether it is different now.
+    async fn change(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Owed) + Send + 'static,
+    ) -> Result<bool, RequestError> {
+        let _alone = self.changing.lock().await;
+        let changed = self.off_thread(move |this| {
+            let before = load(&this.store)?;
+            let mut owed = before.clone();
+            change(&mut owed);
+            let lines = owed.iter().map(|(table, at)| format!("{} {table}\n", at.0));
+            let save = || this.store.record_imports(String::from_iter(lines).as_bytes());
+            (owed != before).then(save).transpose().map(|saved| saved.is_some())
+        });
+        let failed = |why| RequestError::Storage { why, effect: Effect::NotApplied };
+        changed.await.map_err(|it| failed(it.to_string()))?.map_err(|it| failed(it.to_string()))
     }
 
     /// Returns whether the catalog has the record.
     async fn record(&self, call: &CallContext, table: &TableName, at: Millis) -> bool {
+        if unrecorded(&self.store.catalog(), table, at).is_none() {
+            return true;
+        }
         // An earlier release would refuse the setting when it restores a backup of the table.
         if !self.cluster.all_speak(FOLD_MARKS_SINCE) {
             return false;
@@ -91,6 +114,23 @@ impl ImportAdmin {
         };
         self.schema.define(call, false, Datacenters::Most, define).await.is_ok()
     }
+}
+
+/// Wakes the background task after a first attempt, also if its request is cancelled.
+struct Retry<'a>(&'a Notify);
+
+impl Drop for Retry<'_> {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
+}
+
+fn load(store: &Store) -> Result<Owed, StoreError> {
+    let parse = |line: &str| {
+        let (at, table) = line.split_once(' ')?;
+        Some((table.parse().ok()?, Millis(at.parse().ok()?)))
+    };
+    Ok(String::from_utf8_lossy(&store.imports_record()?).lines().filter_map(parse).collect())
 }
 
 /// The time to record for an import, unless the table has a record that covers the active version.

@@ -113,6 +113,7 @@ pub(super) struct Subsystems {
     pub(super) hold_resolver: Arc<HoldResolver>,
     pub(super) merger: Arc<Merger>,
     pub(super) summariser: Arc<Summariser>,
+    pub(super) import_admin: Arc<ImportAdmin>,
     pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
     pub(super) replication: Arc<ReplicationFactors>,
@@ -342,7 +343,8 @@ impl Subsystems {
         let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin row_reader });
         let maintenance = build!(Maintenance { env store health cluster; compactions });
         let settings_admin = build!(SettingsAdmin { store cluster schema });
-        let import_admin = build!(ImportAdmin { env store cluster schema importer; recording });
+        let import_admin =
+            build!(ImportAdmin { env store cluster schema importer; changing attempted });
         let index_admin = build!(IndexAdmin { env store cluster rpc schema });
         let keyspace_admin = build!(KeyspaceAdmin { env store cluster schema });
         let hint_admin = build!(HintAdmin { env cluster hints handoff pause });
@@ -470,6 +472,7 @@ impl Subsystems {
             stager,
             hold_resolver,
             merger,
+            import_admin,
             summariser,
             l2,
             topology_changes,

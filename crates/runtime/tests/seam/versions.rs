@@ -285,10 +285,10 @@ fn a_rollback_reports_the_keys_that_were_folded_or_written_back() {
 }
 
 #[test]
-fn an_import_in_a_datacenter_that_is_cut_off_is_recorded_afterwards() {
+fn an_import_in_a_datacenter_that_is_cut_off_is_recorded_afterwards_despite_a_restart() {
     let dcs = [(DcId(1), "us", 1), (DcId(2), "eu", 1), (DcId(3), "sa", 1)];
     let replication = [("us", 1), ("eu", 1), ("sa", 1)];
-    let cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
+    let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
     begin(&cluster, MAX);
     let wrong = register(&cluster, MIN, Strength::Lattice)[0].id;
     promote(&cluster);
@@ -309,6 +309,7 @@ fn an_import_in_a_datacenter_that_is_cut_off_is_recorded_afterwards() {
     admin(&cluster, &import).unwrap();
     let catalog = cluster.nodes[&NodeId(2)].store().catalog();
     assert_eq!(catalog.table_settings(&name).imported(), None);
+    cluster.cut(NodeId(2), 1);
     cluster.world.island.lock().clear();
     cluster.world.pass(60_000);
     roll_back(&cluster, 1);

@@ -42,6 +42,24 @@ impl Store {
         self.owners.node.save(VERIFICATION_KEY, record)
     }
 
+    /// The record of the imports that the catalog lacks; empty if there is none.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
+    #[doc(hidden)]
+    pub fn imports_record(&self) -> Result<Bytes, StoreError> {
+        Ok(self.owners.node.metadata().get(IMPORTS_KEY)?.unwrap_or_default())
+    }
+
+    /// Replaces that record durably.
+    ///
+    /// # Errors
+    /// The metadata store cannot be written; either version may be there after a restart.
+    #[doc(hidden)]
+    pub fn record_imports(&self, record: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(IMPORTS_KEY, record)
+    }
+
     /// The actor of the dots that this store mints.
     #[must_use]
     pub fn actor(&self) -> Actor {
@@ -184,6 +202,7 @@ impl Store {
 
 const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
 
+const IMPORTS_KEY: &[u8] = b"node/imports";
 const RATES_KEY: &[u8] = b"node/rates";
 
 const VERIFICATION_KEY: &[u8] = b"node/verification";
