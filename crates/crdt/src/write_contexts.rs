@@ -38,6 +38,11 @@ impl WriteContexts {
         self.0.binary_search_by_key(&dot, |(dot, _)| *dot).ok().map(|at| &self.0[at].1)
     }
 
+    /// The writes that have replaced something, in dot order.
+    pub(crate) fn nonempty(&self) -> impl Iterator<Item = (Dot, &DotSet)> {
+        self.0.iter().filter(|(_, it)| !it.is_empty()).map(|(dot, it)| (*dot, it.dots()))
+    }
+
     fn insert(&mut self, dot: Dot, context: &Context) {
         if let Err(at) = self.0.binary_search_by_key(&dot, |(dot, _)| *dot) {
             self.0.insert(at, (dot, context.seen.clone().into()));

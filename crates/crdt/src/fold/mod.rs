@@ -76,9 +76,9 @@ impl Records {
 
     /// What the client writes in each entry have replaced.
     fn replacements<'a>(&'a self, row: &'a Row) -> impl Iterator<Item = (Dot, &'a DotSet)> {
-        let writes = row.entries().iter();
-        let writes = writes.filter_map(|it| Some((it.dot, row.write_contexts.get(it.dot)?.dots())));
-        let writes = writes.filter(|(dot, it)| !it.is_empty() && self.get(*dot).is_none());
+        let writes = row.write_contexts.nonempty();
+        let writes =
+            writes.filter(|(dot, _)| row.entry(*dot).is_some() && self.get(*dot).is_none());
         writes.chain(self.all.iter().map(|(dot, record)| (*dot, &record.replaced)))
     }
 

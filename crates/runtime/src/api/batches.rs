@@ -87,7 +87,7 @@ impl MixedBatches {
         }
         let divided = self.divide(&call, &request.steps)?;
         for (part, _) in &divided.parts {
-            self.folder.make_room_for_items(part).await;
+            self.folder.prepare_items(part).await;
         }
         self.counters
             .until_shared(context, |left| self.attempt(left, &call, &request, &divided))

@@ -271,14 +271,13 @@ impl Subsystems {
         let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
             merger surveyor; tasks locks background });
         let row_reader = build!(RowReader { env store cluster read_coordinator merger resolver folder;
-            failures });
+            failures fetches });
         let summariser = build!(Summariser { env store replica merger folder });
         let claims = build!(Claims { env proposer holds = hold_resolver });
         let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims;
             queues contention syncs });
-        let sibling_caps =
-            build!(SiblingCaps { env store replica hints read_coordinator folder; tracker });
+        let sibling_caps = build!(SiblingCaps { env store hints read_coordinator folder; tracker });
         let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
             row_reader });
         let reads = build!(Reads { env l2 resolver rows = row_reader typed = typed_reads });
@@ -472,8 +471,8 @@ impl Subsystems {
             stager,
             hold_resolver,
             merger,
-            import_admin,
             summariser,
+            import_admin,
             l2,
             topology_changes,
             replication,

@@ -23,7 +23,7 @@ use meridian_wire::replica::OUTLINES_SINCE;
 use meridian_wire::v1::Item;
 use tracing::Instrument;
 
-use super::catch_up::CatchUp;
+use super::catch_up::{CatchUp, HistoryFetches};
 use super::merge_failures::MergeFailures;
 use super::sibling_names::{SiblingName, name_sibling};
 use crate::cluster::{ClusterView, TableRef};
@@ -50,6 +50,7 @@ pub(crate) struct RowReader {
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) folder: Arc<dyn SiblingObserver>,
     pub(crate) failures: MergeFailures,
+    pub(crate) fetches: HistoryFetches,
 }
 
 impl RowReader {
@@ -102,7 +103,8 @@ impl RowReader {
         how: (ConsistencyLevel, bool),
         session: MaybeSession<'_>,
     ) -> Result<(GetDone, Result<Vec<ReadValue>, RequestError>), RequestError> {
-        let (mut function, mut catch_up) = (self.outline_function(table), CatchUp::default());
+        let mut function = self.outline_function(table);
+        let mut catch_up = CatchUp::new(&self.fetches, (table.def.id, key));
         loop {
             let call = budget.left(self.env.now());
             let done = self.read_as(&call, (table, key.clone()), how, session, function).await?;

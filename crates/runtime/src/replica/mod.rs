@@ -18,6 +18,7 @@ mod outlines;
 mod read;
 mod server;
 mod session;
+mod summary_queue;
 mod sync_group;
 mod votes;
 mod witness;
@@ -74,7 +75,7 @@ pub(crate) struct Replica {
     session_waits: Pool,
     pub(crate) unapplied: UnappliedParts,
     pub(crate) disk: Arc<DiskReads>,
-    pub(crate) summaries: outlines::SummaryQueue,
+    pub(crate) summaries: summary_queue::SummaryQueue,
     long_items: long_items::LongItems,
 }
 
@@ -90,7 +91,7 @@ impl Replica {
             rounds,
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
-            summaries: outlines::SummaryQueue::default(),
+            summaries: summary_queue::SummaryQueue::default(),
             long_items: long_items::LongItems::default(),
             session_waits: session::session_waits(),
             unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),
@@ -158,8 +159,8 @@ impl Replica {
             (StoreError::WrongVnode { .. }, _) => {
                 invalid("keys", "the keys of a transaction must share one hash slot")
             }
-            (_, Refusal::StaleEpoch { .. }) => RequestError::OwnersChanged { level, write: false },
             (_, Refusal::Behind) => RequestError::SessionBehind { level },
+            (_, Refusal::StaleEpoch { .. }) => RequestError::OwnersChanged { level, write: false },
             // The write that broke the WAL may still be in it.
             (StoreError::Storage(meridian_lsm::Error::Poisoned { .. }), _) => {
                 RequestError::Storage { why: error.to_string(), effect: Effect::Unknown }
@@ -181,8 +182,8 @@ impl Replica {
             StoreError::Stamp(stamp) => Refusal::Stamp(*stamp),
             StoreError::TooManyReserved { .. } => Refusal::Overloaded,
             StoreError::BehindPull { .. } | StoreError::Fenced { .. } => Refusal::Rebuilding,
-            StoreError::Void { .. } => Refusal::GivenUp,
             StoreError::Premature(_) => Refusal::Behind,
+            StoreError::Void { .. } => Refusal::GivenUp,
             StoreError::Left { .. } => {
                 Refusal::StaleEpoch { asked: Epoch(0), has: Gate::CLOSED.fence }
             }

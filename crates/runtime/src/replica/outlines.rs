@@ -1,15 +1,11 @@
 //! Reads the outlines of a lattice's rows, and queues the rows whose summary is missing or behind.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use meridian_coordinator::message::{OutlineRequest, ReadKind, Refusal};
-use meridian_crdt::summary::Summary;
+use meridian_crdt::summary::{Extent, Summary};
 use meridian_crdt::{Context, Delta, Entry, Row};
 use meridian_store::{Commit, Read, Store, StoreError};
-use meridian_types::{Millis, RowKey, TableId};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use meridian_types::{Millis, RowKey};
 
 use super::Replica;
 
@@ -32,35 +28,12 @@ const MIN_USE_MS: u64 = 1_000;
 /// One in so many replicated writes has its row checked, so that no first reader meets a long one.
 const CHECKED_WRITES: u64 = 128;
 
-/// The most rows that wait. Others are found again by a later read.
-const MAX_WAITING: usize = 1_024;
-
-/// The rows that wait for a new summary, each with whether readers need its merged value.
-#[derive(Default)]
-pub(crate) struct SummaryQueue {
-    rows: Mutex<BTreeMap<(TableId, Bytes), (RowKey, bool)>>,
-    added: Notify,
-}
-
-impl SummaryQueue {
-    fn add(&self, row: &RowKey, needs_value: bool) {
-        let (mut rows, name) = (self.rows.lock(), (row.table, row.key.clone()));
-        if let Some((_, needed)) = rows.get_mut(&name) {
-            *needed |= needs_value;
-        } else if rows.len() < MAX_WAITING {
-            // The key may be a slice of a large message.
-            let key = Bytes::copy_from_slice(&row.key);
-            rows.insert((row.table, key.clone()), (RowKey { key, ..*row }, needs_value));
-            self.added.notify_one();
-        }
-    }
-
-    /// Waits for rows, and takes them all.
-    pub(crate) async fn take(&self) -> Vec<(RowKey, bool)> {
-        self.added.notified().await;
-        std::mem::take(&mut *self.rows.lock()).into_values().collect()
-    }
-}
+/// Requests wait for the summary of a row of at least this size, in which each value counts
+/// [`VALUE_OVERHEAD`] more. They wait several times as long as it takes to read and merge the row.
+const AWAITED_BYTES: usize = 256 << 10;
+const VALUE_OVERHEAD: usize = 256;
+const AWAITED_BYTES_PER_MS: usize = 16 << 10;
+const MAX_AWAITED_MS: usize = 1_000;
 
 /// Whether a new summary would make reads of this row or outline cheaper.
 pub(crate) fn is_summary_due(row: &Row, needs_value: bool, now: Millis) -> bool {
@@ -105,7 +78,11 @@ impl Replica {
         if is_summary_due(row, needs_value, self.env.wall())
             && let Some(name) = name()
         {
-            self.summaries.add(&name, needs_value);
+            let Extent { values, bytes, .. } = row.extent();
+            let size = if row.summary().is_some() { 0 } else { bytes + values * VALUE_OVERHEAD };
+            let wait_ms = (size / AWAITED_BYTES_PER_MS).min(MAX_AWAITED_MS) as u64;
+            let until = (size >= AWAITED_BYTES).then(|| self.env.now().plus(wait_ms));
+            self.summaries.add(&name, needs_value, until);
         }
     }
 
@@ -116,10 +93,10 @@ impl Replica {
         needs_value: bool,
         name: impl FnOnce() -> Option<RowKey>,
     ) {
-        if row.entries().len() >= MOST_LISTED
-            && let Some(name) = name()
-        {
-            self.summaries.add(&name, needs_value);
+        if row.entries().len() >= MOST_LISTED {
+            // A merged value that would expire at once must not keep the row from being summarised.
+            let needs_value = needs_value && is_summary_due(row, true, self.env.wall());
+            self.note_outline(row, needs_value, name);
         }
     }
 
@@ -147,7 +124,7 @@ impl Replica {
         if delta.entry.dot.counter.is_multiple_of(CHECKED_WRITES)
             && self.adds_to_history(row, delta)
         {
-            self.summaries.add(row, false);
+            self.summaries.add(row, false, None);
         }
     }
 
@@ -158,8 +135,16 @@ impl Replica {
             && self.store.table(row.table).is_some_and(|it| it.options.merge.is_some())
     }
 
+    /// Waits while a summary is being made that spares the caller a large row.
+    pub(super) async fn wait_for_summary(&self, row: &RowKey) {
+        if let Some(pending) = self.summaries.pending(row, &self.env) {
+            pending.wait(&self.env).await;
+        }
+    }
+
     /// Reads a lattice's row only to [measure](Row::extent) it.
-    pub(crate) fn read_to_measure(&self, row: &RowKey) -> Result<Row, StoreError> {
+    pub(crate) async fn read_to_measure(&self, row: &RowKey) -> Result<Row, StoreError> {
+        self.wait_for_summary(row).await;
         let stored = self.store.read_outline(row, &|_| true)?.version.row;
         // Otherwise the sampled writes would read a row whole, and its first reader would merge it all.
         self.note_measured(&stored, true, || Some(row.clone()));

@@ -90,19 +90,22 @@ impl Replica {
     ) -> bool {
         self.parts_on(row, isolation).is_none()
             && seen.is_none_or(|seen| self.store.has_seen(row.keyspace, row.vnode, seen))
+            && self.summaries.pending(row, &self.env).is_none()
     }
 
     fn parts_on(&self, row: &RowKey, isolation: Option<ReadClass>) -> Option<EarlierParts> {
         self.unapplied.before_read((row.keyspace, row.vnode), (row.table, &row.key), isolation?)
     }
 
-    /// Waits for the staged parts that an isolated read of a plain row must see, and for its session.
+    /// Waits for the staged parts that an isolated read of a plain row must see, for its session, and
+    /// for a summary that is being made.
     pub(crate) async fn wait_for_row(
         &self,
         row: &RowKey,
         isolation: Option<ReadClass>,
         seen: Option<&Context>,
     ) -> Result<(), Refusal> {
+        self.wait_for_summary(row).await;
         self.wait_for_parts(self.parts_on(row, isolation)).await?;
         let Some(seen) = seen else { return Ok(()) };
         let has_all = self.wait_for_seen(row.keyspace, row.vnode, seen, self.session_wait()).await;

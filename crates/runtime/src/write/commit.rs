@@ -61,7 +61,7 @@ impl Committer {
             }
             Strategy::Leader { transaction, .. } => {
                 if task.table.def.options.merge.is_some() {
-                    Box::pin(self.folder.make_room_for_items(transaction)).await;
+                    Box::pin(self.folder.prepare_items(transaction)).await;
                 }
                 Reply::Program(match scope_of(transaction.consistency) {
                     None => self.led.write(scope, task, transaction).await?,

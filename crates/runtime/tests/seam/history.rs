@@ -214,3 +214,53 @@ fn a_key_that_overflows_in_a_partition_keeps_what_the_other_side_may_delete() {
     cluster.world.pass(QUIET_MS);
     assert_eq!(texts(&table.get_from(2).unwrap()), [list(5..100)]);
 }
+
+/// Runs many gets through node 1 at once, and returns how many bytes the nodes send for them.
+fn bytes_for_many_reads(table: &Table<'_>, expected: &str) -> usize {
+    let (cluster, get) = (table.cluster, Get { consistency: Quorum, ..table.read() });
+    sent_bytes(cluster);
+    let gets = (0..20).map(|_| cluster.call(1, Request::Get(get.clone())));
+    for got in cluster.world.run(futures::future::join_all(gets)) {
+        let Ok(Outcome::Got(got)) = got else { panic!("{got:?}") };
+        assert_eq!(texts(&got), [expected]);
+    }
+    sent_bytes(cluster)
+}
+
+#[test]
+fn of_many_reads_whose_replicas_differ_by_a_removal_one_fetches_the_history() {
+    const HISTORY_BYTES: usize = 1 << 20;
+    let cluster = Cluster::of(3);
+    let table = tags_with(&cluster, &[]);
+    table.put(1, "[7]", None);
+    let context = table.get_from(1).unwrap().context;
+    let padding = |n: usize| " ".repeat(HISTORY_BYTES / 64 + n);
+    (0..64).for_each(|n| table.put(1, &format!("[0{}]", padding(n)), None));
+    summarise(&table);
+    cluster.world.island.lock().insert(NodeId(1));
+    write(&table, 2, PutItem { context, ..item(1) });
+    cluster.world.pass(5);
+    cluster.world.island.lock().clear();
+    for node in [2, 3] {
+        let get = Get { consistency: ConsistencyLevel::One, ..table.read() };
+        cluster.world.run(cluster.call(node, Request::Get(get))).unwrap();
+    }
+    cluster.world.pass(2);
+    let bytes = bytes_for_many_reads(&table, &list(0..2));
+    assert!(bytes < 4 * HISTORY_BYTES, "{bytes} bytes");
+}
+
+#[test]
+fn a_key_that_is_written_fast_is_folded_before_its_row_is_large() {
+    let cluster = collecting();
+    let table = tags_with(&cluster, &[]);
+    let mut most = 0;
+    // Twenty seconds of 1 MB each.
+    for n in 0..1_000 {
+        table.put(1 + n % 3, &format!("[{}{}]", n % 5, " ".repeat(20_000 + n as usize)), None);
+        cluster.world.pass(20);
+        most = most.max(entries(&table, 2));
+    }
+    assert!(most < 350, "{most} entries");
+    assert_eq!(quorum_read(&table, 3), list(0..5));
+}

@@ -39,6 +39,11 @@ use crate::replica::{Replica, is_lattice, open_item_context};
 /// How long every replica holds a write before a background fold takes it.
 const SETTLE_MS: u64 = 10_000;
 
+/// A key that gains more bytes in that time waits only as long as it takes to gain these, but at least
+/// [`MIN_SETTLE_MS`]. Its row would otherwise grow until each fold stalled its requests.
+const SETTLE_BYTES: usize = 2 << 20;
+const MIN_SETTLE_MS: u64 = 1_000;
+
 /// Added at random to each wait, so that replicas rarely fold the same values.
 const JITTER_MS: u64 = 4_000;
 
@@ -128,13 +133,11 @@ impl Folder {
     }
 
     /// Whether a row of a lattice, or its outline, shows that it needs no fold before a write.
-    pub(super) fn has_room(
-        self: &Arc<Self>,
-        table: &TableRef,
-        name: &RowKey,
-        read: impl FnOnce() -> Option<Row>,
-    ) -> bool {
-        let Some(extent) = self.lattice(table).and_then(|_| read()).map(|row| row.extent()) else {
+    pub(super) async fn has_room(self: &Arc<Self>, table: &TableRef, name: &RowKey) -> bool {
+        if self.lattice(table).is_none() {
+            return false;
+        }
+        let Ok(extent) = self.replica.read_to_measure(name).await.map(|row| row.extent()) else {
             return false;
         };
         Arc::clone(self).note_siblings(table, &name.key, extent);
@@ -202,10 +205,17 @@ impl Folder {
         rows.collect()
     }
 
-    pub(crate) async fn make_room_for_items(self: &Arc<Self>, transaction: &Transaction) {
+    /// Waits for the summaries that are being made of a transaction's items, and folds the full ones.
+    pub(crate) async fn prepare_items(self: &Arc<Self>, transaction: &Transaction) {
         let Some(table) = self.cluster.catalog().table(&transaction.table).cloned() else { return };
+        for partition in &transaction.keys {
+            let (summaries, prefix) = (&self.replica.summaries, || RowName::join(partition, b""));
+            if let Some(pending) = summaries.pending_under(table.def.id, prefix, &self.env) {
+                pending.wait(&self.env).await;
+            }
+        }
         for (name, replaced) in self.written_items(transaction) {
-            if !self.has_room(&table, &name, || self.replica.read_to_measure(&name).ok()) {
+            if !self.has_room(&table, &name).await {
                 self.make_room(&name, &replaced).await;
             }
         }
@@ -233,20 +243,24 @@ impl Folder {
             if !is_due {
                 return this.end(Task::Background, name);
             }
-            is_due = this.fold_settled(&name, &mut settlement).await.is_some();
-            let delay = SETTLE_MS + this.env.random() % JITTER_MS;
+            let next = this.fold_settled(&name, &mut settlement).await;
+            is_due = next.is_some();
+            let delay = match next {
+                Some(pause) if pause < SETTLE_MS => pause,
+                _ => SETTLE_MS + this.env.random() % JITTER_MS,
+            };
             let wait = this.env.sleep(this.env.now().plus(delay));
             drop(this);
             wait.await;
         }
     }
 
-    /// Runs one background pass. Returns `None` if another would be useless.
+    /// Runs one background pass. Returns the pause before the next, unless that would be useless.
     async fn fold_settled(
         self: &Arc<Self>,
         name: &RowKey,
         settlement: &mut Settlement,
-    ) -> Option<()> {
+    ) -> Option<u64> {
         let table = self.table_of(name)?;
         let coming = self.load(&table, name)?.1.leaving(&self.history_soon(&table), None)?;
         let clock = self.store.clock(table.keyspace.def.id, name.vnode);
@@ -254,14 +268,21 @@ impl Folder {
         // Writers do not wait for this fold. The store discards it if they fold an input first.
         let _one_at_a_time = self.background.lock().await;
         let (mut row, before) = self.load(&table, name)?;
+        let (now, replicas) = (self.env.wall(), table.keyspace.placement.replicas(name.vnode));
+        let history = self.history(&table, now);
+        // One replica is enough to hurry, and nothing settles while another is unreachable.
+        let hurries = survey.is_some()
+            && self.cluster.all_speak(OUTLINES_SINCE)
+            && replicas.all().iter().min() == Some(&self.env.id());
+        let pause = before.time_to_gain(SETTLE_BYTES, &history, now).filter(|_| hurries);
         let settled = settlement.advance(survey, row.stored.clock.dots());
-        let leaving = before.leaving(&self.history(&table, self.env.wall()), Some(settled));
+        let leaving = before.leaving(&history, Some(settled));
         let is_current =
             self.fold((&table, name), &mut row, leaving.as_slice(), Task::Background).await;
         // The merge may fail, or the deadlines may be too far apart.
         let is_unchanged = || self.load(&table, name).is_none_or(|it| it.1.dots() == before.dots());
         let is_stuck = is_current && leaving == Some(coming) && is_unchanged();
-        (!is_stuck).then_some(())
+        (!is_stuck).then(|| pause.map_or(SETTLE_MS, |it| it.max(MIN_SETTLE_MS)))
     }
 
     /// Folds the older values of a full row, except those that the next write replaces. Returns the

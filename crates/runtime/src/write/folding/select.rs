@@ -14,6 +14,10 @@ use meridian_types::{Hlc, Millis};
 /// A row with fewer values starts no background folds by age.
 const MIN_VALUES: usize = 8;
 
+/// A background fold waits until one in so many of the leaving writes has settled. On a busy key, each
+/// replica's pass would otherwise make all replicas rewrite the row for the last second's writes.
+const SETTLED_SHARE: usize = 3;
+
 /// What a write counts beyond its size. It bounds the number of entries in a row.
 pub(super) const WRITE_OVERHEAD: usize = 256;
 
@@ -128,11 +132,23 @@ impl Values {
             // Those of two replicas can each hold a part of a document, and only the whole can be compacted.
             || folds > 1 && history.since.is_some();
         let end = aged.max(beyond_bytes(&all, history));
-        let leaves = |(at, it): &(usize, &&Value)| {
-            (*at < end || it.original.is_none()) && settled.is_none_or(|dots| dots.contains(it.dot))
-        };
-        let leaving = all.iter().enumerate().filter(leaves).map(|(_, it)| *it);
-        is_due.then(|| fold_of(&Vec::from_iter(leaving))).flatten()
+        let leaves = |(at, it): &(usize, &&Value)| *at < end || it.original.is_none();
+        let mut leaving = Vec::from_iter(all.iter().enumerate().filter(leaves).map(|(_, it)| *it));
+        let waiting = cost(&leaving, history);
+        leaving.retain(|it| settled.is_none_or(|dots| dots.contains(it.dot)));
+        let is_worthwhile = cost(&leaving, history) >= waiting / SETTLED_SHARE;
+        (is_due && is_worthwhile).then(|| fold_of(&leaving)).flatten()
+    }
+
+    /// How many milliseconds the row takes to gain so many bytes, at the rate of its newest writes.
+    /// `None` if it has too few to tell.
+    pub(super) fn time_to_gain(&self, bytes: usize, history: &History, now: Millis) -> Option<u64> {
+        let mut gained = 0;
+        let first = self.0.iter().rev().find(|value| {
+            gained += cost(&[value], history);
+            gained >= bytes / 2
+        });
+        Some(2 * now.since(first?.stamp.millis()))
     }
 
     /// What to fold before a write with the context `replaced`; nothing unless the row is full.
@@ -255,6 +271,18 @@ mod tests {
         assert_eq!(leaving(31, history(None, 20)), Some(dots(1..=11)));
         let settled = dots(1..=5);
         assert_eq!(row(31, 0).leaving(&history(None, 20), Some(settled.dots())), Some(settled));
+        assert_eq!(
+            row(31, 0).leaving(&history(None, 20), Some(dots(1..=3).dots())),
+            None,
+            "too few"
+        );
+    }
+
+    #[test]
+    fn the_newest_writes_tell_how_fast_a_row_grows() {
+        let time =
+            |writes, now| row(writes, 0).time_to_gain(20 * UNIT, &history(None, 20), Millis(now));
+        assert_eq!([time(9, 10), time(50, 51), time(50, 141)], [None, Some(20), Some(200)]);
     }
 
     #[test]

@@ -31,7 +31,8 @@ impl Summariser {
         loop {
             for (name, needs_value) in self.replica.summaries.take().await {
                 // After a failure, reads use the row and ask again.
-                self.summarise(name, needs_value).await;
+                self.summarise(name.clone(), needs_value).await;
+                self.replica.summaries.finish(&name);
                 self.host().yield_now().await;
             }
         }

@@ -19,7 +19,7 @@ use crate::command::{KEYS_AT_ONCE, RowEdit, ValueCommand};
 use crate::coordinate::ReadCoordinator;
 use crate::env::Env;
 use crate::hints::Hints;
-use crate::replica::{Edit, Replica, Siblings};
+use crate::replica::{Edit, Siblings};
 use tracker::SiblingTracker;
 
 /// A value that a client is about to add to a row.
@@ -56,7 +56,6 @@ fn sibling_bytes(table: &TableRef, value: Option<&Bytes>) -> Option<usize> {
 pub(crate) struct SiblingCaps {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
-    pub(crate) replica: Arc<Replica>,
     pub(crate) hints: Arc<Hints>,
     pub(crate) read_coordinator: Arc<ReadCoordinator>,
     pub(crate) folder: Arc<Folder>,
@@ -94,7 +93,7 @@ impl SiblingCaps {
         }
         // The write itself, or the next read, reports an unreadable row.
         let name = self.store.row_key(&table.def, key.clone());
-        if self.folder.has_room(table, &name, || self.replica.read_to_measure(&name).ok()) {
+        if self.folder.has_room(table, &name).await {
             self.tracker.looked(key_hash(table, key), false);
             return Ok(());
         }
