@@ -244,6 +244,9 @@ pub struct PageRequest {
     pub seen: Vec<(VnodeId, Context)>,
     /// As for reads of one row; the machine knows it.
     pub epoch: Epoch,
+    /// Whether a row with a long history may come without its contents and digest. The reader then
+    /// gets that key, for which an outline will do.
+    pub omits_histories: bool,
 }
 
 /// From a replica to a coordinator.
@@ -333,7 +336,7 @@ pub struct PageReply {
 pub struct PageRow {
     /// Where it is.
     pub position: RingPosition,
-    /// The row, or nothing where a digest was asked for.
+    /// The row, or nothing where a digest was asked for or its history is omitted.
     pub row: Option<Row>,
     /// The digest of its entries.
     pub digest: u128,

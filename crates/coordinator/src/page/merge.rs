@@ -19,7 +19,10 @@ pub(super) fn defect(page: &PageReply, request: &PageRequest) -> Option<&'static
         || positions().chain(&page.end).any(|at| at.token > request.until)
     {
         Some("the page exceeds the requested range")
-    } else if request.kind == ReadKind::Data && page.rows.iter().any(|row| row.row.is_none()) {
+    } else if request.kind == ReadKind::Data
+        && !request.omits_histories
+        && page.rows.iter().any(|row| row.row.is_none())
+    {
         Some("the page has digests instead of rows")
     } else {
         None

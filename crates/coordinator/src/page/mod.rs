@@ -95,7 +95,7 @@ pub struct PageDone {
 pub enum PageItem {
     /// All answers agree on it. It may be a marker or expired.
     Agreed(RingPosition, Row),
-    /// The answers differ: read it at the scan's level.
+    /// The answers differ or omit it: read it at the scan's level.
     Differs(RingPosition),
 }
 

@@ -67,6 +67,7 @@ fn request(after: Option<RingPosition>, until: u64, limit: usize) -> PageRequest
         class: ReadClass::Local,
         kind: ReadKind::Data,
         in_session: false,
+        omits_histories: false,
         seen: Vec::new(),
         epoch: Epoch(0),
     }

@@ -60,7 +60,7 @@ impl Items {
     ) -> Result<DataReply, RequestError> {
         let (table, mut read) = (self.cluster.known_table(&call.table)?, read_of(request));
         let (partition, is_range) = (read.partition.clone(), read.range.equals.is_none());
-        read.function = self.rows.outline_function(&table).filter(|_| !read.count_only);
+        read.function = self.rows.outline_function(&table);
         let (budget, mut read) = (Budget::new(&context, self.env.now()), Arc::new(read));
         let mut transaction =
             transaction_of(call, partition.clone(), Program::ReadItems(Arc::clone(&read)));

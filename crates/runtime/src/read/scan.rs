@@ -46,6 +46,8 @@ pub(super) struct Progress<'a> {
     /// ring. It starts no segment after this time.
     pause_at: Millis,
     has_advanced: bool,
+    /// Whether keys with long histories are read one by one, as outlines.
+    uses_outlines: bool,
 }
 
 /// Serves table scans.
@@ -73,6 +75,7 @@ impl Scans {
         } else if table.is_typed() {
             Box::pin(progress.scan_keys()).await?;
         } else {
+            progress.uses_outlines = self.row_reader.outline_function(table).is_some();
             while let Some(after) = progress.next_start() {
                 let items = progress.next_items(after, scan.limit - progress.rows.len()).await?;
                 progress.take_rows(items).await?;
@@ -104,6 +107,7 @@ impl<'a> Progress<'a> {
             at: Some(start),
             pause_at: scans.env.now().plus(millis(context.timeout) / 2),
             has_advanced: false,
+            uses_outlines: false,
         }
     }
 
@@ -150,7 +154,8 @@ impl<'a> Progress<'a> {
         let (rest, level) =
             page_request(table, segment, self.scan.consistency, after, self.session);
         // One more than wanted shows where the next page starts.
-        let request = PageRequest { limit: wanted + 1, prefix: self.prefix.clone(), ..rest };
+        let (prefix, omits_histories) = (self.prefix.clone(), self.uses_outlines);
+        let request = PageRequest { limit: wanted + 1, prefix, omits_histories, ..rest };
         let page =
             self.scans.read_coordinator.page_of(&context, table, segment, request, level).await;
         // While many vnodes move, a retry from the start would always meet one of them.
@@ -178,21 +183,7 @@ impl<'a> Progress<'a> {
     async fn take_rows(&mut self, items: Vec<PageItem>) -> Result<(), RequestError> {
         let (context, this) = (&self.left(), &*self);
         let positions: Vec<_> = items.iter().map(|item| item.position().clone()).collect();
-        let row = |item: PageItem| async move {
-            let (key, row) = this.row_of(context, item).await?;
-            let mut values = this.scans.resolver.visible_values(&row);
-            let is_shown = !values.is_empty();
-            if !this.scan.with_values {
-                values.clear();
-            } else if let Ok(merged) =
-                this.scans.row_reader.shown_values(this.table, &key, &row).await
-            {
-                // If the merge fails the siblings are returned, because an error would end the
-                // scan.
-                values = merged;
-            }
-            Ok::<_, RequestError>(is_shown.then_some(ScanRow { key, values }))
-        };
+        let row = |item: PageItem| this.shown_row(context, item);
         let size = |row: &Result<Option<ScanRow>, _>| match row {
             Ok(Some(row)) => row.bytes(),
             Ok(None) | Err(_) => 0,
@@ -210,6 +201,36 @@ impl<'a> Progress<'a> {
             }
         }
         Ok(())
+    }
+
+    /// What the scan shows of an item; `None` if it has no value.
+    async fn shown_row(
+        &self,
+        context: &CallContext,
+        item: PageItem,
+    ) -> Result<Option<ScanRow>, RequestError> {
+        let (reader, with_values) = (&self.scans.row_reader, self.scan.with_values);
+        let (key, row, merged) = match item {
+            PageItem::Differs(RingPosition { key, .. }) if self.uses_outlines => {
+                let how = (self.scan.consistency, false);
+                let read = reader.read_shown(self.budget, (self.table, &key), how, self.session);
+                let (done, merged) = Box::pin(read).await?;
+                (key, done.row, merged.ok())
+            }
+            item => {
+                let (key, row) = self.row_of(context, item).await?;
+                let merged = match with_values {
+                    true => reader.shown_values(self.table, &key, &row).await.ok(),
+                    false => None,
+                };
+                (key, row, merged)
+            }
+        };
+        // If the merge fails the siblings are returned, because an error would end the scan.
+        let values = merged.unwrap_or_else(|| self.scans.resolver.visible_values(&row));
+        let is_shown = !values.is_empty();
+        let values = if with_values { values } else { Vec::new() };
+        Ok(is_shown.then_some(ScanRow { key, values }))
     }
 
     /// The name and the row of an item, which is read again if the replicas differ.
@@ -268,6 +289,7 @@ pub(crate) fn page_request(
         seen: seen.unwrap_or_default(),
         class: ReadClass::of(level),
         epoch: Epoch(0),
+        omits_histories: false,
     };
     (request, level)
 }

@@ -49,6 +49,11 @@ pub(crate) fn is_summary_due(row: &Row, needs_value: bool, now: Millis) -> bool 
     is_long && !(needs_value && row.live(now).count() != row.live(soon).count())
 }
 
+/// Whether a scan should get the outline of this row by itself, instead of the row in its page.
+pub(super) fn has_long_history(row: &Row, now: Millis) -> bool {
+    row.entries().len() >= MOST_LISTED && is_summary_due(row, true, now)
+}
+
 impl Replica {
     /// Reads a row's outline, or the row if it has no outline that the request can use.
     pub(super) fn read_outline(

@@ -12,6 +12,7 @@ use meridian_types::{
 };
 
 use super::Replica;
+use super::outlines::has_long_history;
 
 /// The result of a local read.
 pub(crate) struct Reading {
@@ -47,6 +48,9 @@ impl Replica {
         let commit = if at_once { Commit::default() } else { self.store.latest() };
         let skipped = u32::try_from(page.examined - page.rows.len()).unwrap_or(u32::MAX);
         let rows = page.rows.into_iter().map(|(position, row)| {
+            if request.omits_histories && has_long_history(&row, self.env.wall()) {
+                return PageRow { position, row: None, digest: 0 };
+            }
             let digest = row.digest();
             let row = (*kind == ReadKind::Data).then_some(row);
             PageRow { position, row, digest }

@@ -1,6 +1,6 @@
 //! Lattice tables keep their original writes, and requests do not pay for them.
 
-use meridian_service::{Touch, WatchedKeys};
+use meridian_service::{Scan, Touch, WatchedKeys};
 use meridian_types::ConsistencyLevel::{All, Quorum};
 
 use super::folding::{QUIET_MS, collecting, entries, item, list, tags_with, write};
@@ -263,4 +263,31 @@ fn a_key_that_is_written_fast_is_folded_before_its_row_is_large() {
     }
     assert!(most < 350, "{most} entries");
     assert_eq!(quorum_read(&table, 3), list(0..5));
+}
+
+#[test]
+fn a_scan_neither_sends_nor_merges_a_long_history() {
+    let cluster = Cluster::of(3);
+    let table = tags_with(&cluster, &[]);
+    (0..500).for_each(|n| table.put(1, &format!("[{}{}]", n % 5, " ".repeat(1_000 + n)), None));
+    summarise(&table);
+    let before = merged_values(&cluster);
+    // Node 1 differs from the others by a write.
+    cluster.world.island.lock().insert(NodeId(1));
+    write(&table, 2, item(5));
+    cluster.world.pass(5);
+    cluster.world.island.lock().clear();
+    sent_bytes(&cluster);
+    for with_values in [true, false] {
+        let (table, prefix) = (table.name.clone(), Bytes::new());
+        let scan = Scan { table, cursor: None, limit: 10, prefix, with_values, consistency: All };
+        let page = cluster.world.run(cluster.call(1, Request::Scan(scan)));
+        let Ok(Outcome::Page(page)) = page else { panic!("{page:?}") };
+        let values =
+            page.rows.iter().map(|row| Vec::from_iter(row.values.iter().map(|it| &it.value)));
+        let expected = Bytes::from(list(0..6));
+        assert_eq!(Vec::from_iter(values), [Vec::from_iter(with_values.then_some(&expected))]);
+    }
+    let (bytes, values) = (sent_bytes(&cluster), merged_values(&cluster) - before);
+    assert!(bytes < 50_000 && values < 10, "{bytes} bytes, {values} values");
 }

@@ -132,7 +132,7 @@ fn a_change_and_a_read_cost_the_same_after_ten_times_the_history() {
 }
 
 #[test]
-fn a_range_costs_the_same_after_ten_times_the_history() {
+fn a_range_and_a_count_cost_the_same_after_ten_times_the_history() {
     let cost = |history: u32| {
         let room = Partition::new("merge:union-json");
         let change = |n: u32| put(KEY, &format!("[{}{}]", n % 5, " ".repeat(n as usize / 5)));
@@ -149,6 +149,9 @@ fn a_range_costs_the_same_after_ten_times_the_history() {
             let mut values = Vec::from_iter(items.iter().map(|it| numbers(&it.values[0].value)));
             values[..if reverse { 3 } else { 0 }].reverse();
             assert_eq!(values, [[7].into(), (0..5).collect(), [8].into()]);
+            let mut count = ReadItemsRequest::default();
+            (count.table, count.partition, count.count_only) = (TABLE.into(), "room".into(), true);
+            assert_eq!(room.call(1 + n % 3, &count).unwrap().count, 3);
         }
         sent_bytes(&room.0)
     };

@@ -202,6 +202,7 @@ impl From<&PageRequest> for v1::ReadPage {
             class: v1::ReadClass::from(page.class).into(),
             seen: page.seen.iter().map(seen).collect(),
             in_session: page.in_session,
+            omits_histories: page.omits_histories,
             epoch: page.epoch.0,
         }
     }
@@ -217,6 +218,7 @@ impl TryFrom<v1::ReadPage> for PageRequest {
             class: page.class().try_into()?,
             seen: seen.collect::<Result<_, WireFault>>()?,
             in_session: page.in_session,
+            omits_histories: page.omits_histories,
             epoch: Epoch(page.epoch),
             keyspace: KeyspaceId(page.keyspace),
             table: TableId(page.table),

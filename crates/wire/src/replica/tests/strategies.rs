@@ -132,6 +132,7 @@ fn page_request() -> impl Strategy<Value = PageRequest> {
                 kind,
                 class,
                 in_session: limit % 2 == 0,
+                omits_histories: limit % 3 == 0,
                 seen,
                 epoch: Epoch(until),
             }
