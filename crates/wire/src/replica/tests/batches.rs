@@ -81,7 +81,7 @@ proptest! {
 
 #[test]
 fn a_batch_keeps_its_bytes_and_survives_damage() {
-    let write = strategies::a_write("k".into(), "v".into());
+    let write = samples::a_write("k".into(), "v".into());
     let frame = batch(&[written(300), write.clone(), written(44)]);
     let hex = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
     assert_eq!(
@@ -102,7 +102,7 @@ fn a_batch_keeps_its_bytes_and_survives_damage() {
 #[test]
 fn values_around_the_limit_of_packing_arrive_whole() {
     for size in (fields::MAX_PACKED_BYTES - 120..).take(130) {
-        let write = strategies::a_write("k".into(), vec![7; size].into());
+        let write = samples::a_write("k".into(), vec![7; size].into());
         assert_eq!(PeerMessage::decode(write.encode_entry()).unwrap(), write);
     }
 }

@@ -21,7 +21,7 @@ use meridian_types::{
 };
 
 use super::catalogs::a_catalog;
-use super::strategies::{a_multi_get, a_write};
+use super::samples::{a_multi_get, a_write};
 use crate::replica::*;
 
 fn hex(bytes: &[u8]) -> String {

@@ -6,6 +6,7 @@ mod golden;
 mod gossip;
 mod register;
 mod repair_strategies;
+mod samples;
 mod strategies;
 
 use proptest::prelude::*;
@@ -58,7 +59,7 @@ proptest! {
 
 #[test]
 fn keys_and_values_are_views_into_the_received_buffer() {
-    let message = strategies::a_write(Bytes::from_static(b"key"), Bytes::from(vec![7; 100]));
+    let message = samples::a_write(Bytes::from_static(b"key"), Bytes::from(vec![7; 100]));
     let received = message.encode();
     let range = received.as_ptr_range();
     let PeerBody::Request(ReplicaRequest::Write(write)) =
@@ -137,9 +138,9 @@ fn large_keys_and_values_are_not_taken_for_parts() {
     // Both would read as a great many empty fields, or as a group.
     for filler in [&b"\x0a\x00"[..], b"\x0b"] {
         let bytes = Bytes::from(filler.repeat(1 << 20));
-        let message = strategies::a_write(bytes.slice(..4096), bytes.clone());
+        let message = samples::a_write(bytes.slice(..4096), bytes.clone());
         assert_eq!(round_trip(&message), message);
-        let keys = strategies::a_multi_get(vec![bytes.clone(), bytes]);
+        let keys = samples::a_multi_get(vec![bytes.clone(), bytes]);
         assert_eq!(round_trip(&keys), keys);
     }
 }
