@@ -1,11 +1,15 @@
 //! `sled` 0.34. It has neither memtables nor blocks; its cache is given both budgets' larger one.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use sled::Db;
 
 use crate::engine::{Engine, Settings};
+
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const UNLOCK_POLL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Sled {
     db: Db,
@@ -15,7 +19,16 @@ pub(crate) struct Sled {
 impl Sled {
     pub(crate) fn open(dir: &Path, settings: Settings) -> Result<Self> {
         let config = sled::Config::new().path(dir).cache_capacity(settings.cache_bytes as u64);
-        Ok(Self { db: config.open()?, sync: settings.sync })
+        let deadline = Instant::now() + UNLOCK_TIMEOUT;
+        loop {
+            match config.open() {
+                // The threads of a database that was just dropped hold its lock a little longer.
+                Err(error) if error.to_string().contains("lock") && Instant::now() < deadline => {
+                    std::thread::sleep(UNLOCK_POLL);
+                }
+                opened => return Ok(Self { db: opened?, sync: settings.sync }),
+            }
+        }
     }
 
     fn settle(&self) -> Result<()> {
