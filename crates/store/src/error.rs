@@ -78,10 +78,11 @@ pub enum StoreError {
         vnode: VnodeId,
     },
     /// A full pull has gone by this row, from a replica that had seen the write when it began: it
-    /// may have seen it go. Nothing was changed; it may be tried again when the pull has ended.
+    /// may have seen it go. Or the replica lacks the prerequisite of a write's context (rule 9).
+    /// Nothing was changed; it may be tried again when the replica has caught up.
     #[error(
-        "a full sync of vnode {vnode} of keyspace {keyspace} has already passed the row of \
-         {dot}; retry when it finishes"
+        "this replica of vnode {vnode} of keyspace {keyspace} has yet to catch up with {dot}; \
+         retry when it has"
     )]
     BehindPull {
         /// The keyspace.
@@ -91,10 +92,6 @@ pub enum StoreError {
         /// The write.
         dot: Dot,
     },
-    /// The write's context has a prerequisite that this replica lacks (rule 9). Nothing was changed; it
-    /// may be tried again when that write has arrived.
-    #[error("the write must follow write {0}, which this replica has not received yet")]
-    Premature(Dot),
     /// The write is of a life that its node has ended, which the replicas are closing or have closed,
     /// and it is not among those that were applied (rule 13). Nothing was changed. Once the life is
     /// closed here as well, the write is taken for known.

@@ -159,7 +159,6 @@ impl Replica {
             (StoreError::WrongVnode { .. }, _) => {
                 invalid("keys", "the keys of a transaction must share one hash slot")
             }
-            (_, Refusal::Behind) => RequestError::SessionBehind { level },
             (_, Refusal::StaleEpoch { .. }) => RequestError::OwnersChanged { level, write: false },
             // The write that broke the WAL may still be in it.
             (StoreError::Storage(meridian_lsm::Error::Poisoned { .. }), _) => {
@@ -182,7 +181,6 @@ impl Replica {
             StoreError::Stamp(stamp) => Refusal::Stamp(*stamp),
             StoreError::TooManyReserved { .. } => Refusal::Overloaded,
             StoreError::BehindPull { .. } | StoreError::Fenced { .. } => Refusal::Rebuilding,
-            StoreError::Premature(_) => Refusal::Behind,
             StoreError::Void { .. } => Refusal::GivenUp,
             StoreError::Left { .. } => {
                 Refusal::StaleEpoch { asked: Epoch(0), has: Gate::CLOSED.fence }

@@ -63,6 +63,13 @@ impl RowEvaluator {
         command: &ValueCommand,
     ) -> Result<Option<RowEdit>, RequestError> {
         let mut edit = self.resolver.row_edit(table, command)?;
+        if let Some(RowEdit { context: WriteContext::Seen(seen), .. }) = &edit
+            && let Some(prerequisite) = seen.prerequisite()
+        {
+            let place = (table.def.keyspace, self.store.vnode_of(&command.key));
+            let needed = Context::from_iter([prerequisite]);
+            Box::pin(self.replica.require_seen(place, &needed, command.level)).await?;
+        }
         let checks_caps = edit.is_some()
             && command.condition != Some(Condition::Absent)
             && self.sibling_caps.needs_cap_check(table, &command.key, command.value());

@@ -463,7 +463,9 @@ impl<'a> VnodeGuard<'a> {
 
 /// Refuses a write that would be shown beside the old values which its prerequisite removes.
 pub(crate) fn refuse_premature(vnode: &Vnode, context: &Context) -> Result<(), StoreError> {
-    context.unmet_by(vnode.clock()).map_or(Ok(()), |dot| Err(StoreError::Premature(dot)))
+    let Some(dot) = context.unmet_by(vnode.clock()) else { return Ok(()) };
+    let (keyspace, vnode) = vnode.id();
+    Err(StoreError::BehindPull { keyspace, vnode, dot })
 }
 
 /// Refuses a write to a row that a running full sync has passed, if its peer had seen the write.
