@@ -76,8 +76,8 @@ pub enum RequestError {
     Session(#[from] SessionTokenError),
     /// No reachable replica has caught up with the session, or with the context of a write.
     #[error(
-        "no reachable replica has caught up with the session or the context at {level}; retry \
-         later or on another node"
+        "no reachable replica has caught up with the session at {level}; retry later or on \
+         another node"
     )]
     SessionBehind {
         /// The requested consistency level.
