@@ -334,11 +334,11 @@ impl Tree {
         self.view().active.buffer_overwrites(first_bytes, self.inner.shared.supply.clone());
     }
 
-    /// Makes lookups of absent keys cheap in the first memtable, which will get about so many entries.
-    /// Later ones learn that from their predecessors. Call it while nothing writes.
+    /// Makes puts and lookups of absent keys cheap, and other reads expensive. Each memtable will get
+    /// about so many entries. Call it while nothing writes.
     #[doc(hidden)]
-    pub fn expect_entries(&self, entries: usize) {
-        self.view().active.expect_entries(entries);
+    pub fn defer_sorting(&self, entries: usize) {
+        self.view().active.defer_sorting(entries, self.inner.shared.supply.clone());
     }
 
     pub(crate) fn partition_bits(&self) -> u32 {

@@ -28,7 +28,7 @@ impl MemCursor {
 
     /// A cursor that may miss keys which start with other bytes.
     pub(crate) fn within(table: Arc<Memtable>, first_bytes: &RangeInclusive<u8>) -> Self {
-        table.prepare_read(first_bytes);
+        table.prepare_scan(first_bytes);
         Self { table, at: None }
     }
 

@@ -17,6 +17,7 @@ mod fingers;
 mod overwrites;
 mod skip_list;
 mod supply;
+mod unsorted;
 
 use chain::Chain;
 pub(crate) use cursor::MemCursor;
@@ -24,6 +25,7 @@ use filter::KeyFilter;
 use overwrites::OverwriteBuffer;
 use skip_list::{NodeRef, SkipList};
 pub(crate) use supply::Supply;
+use unsorted::UnsortedPuts;
 
 /// No WAL segment: the memtable is empty.
 pub(crate) const NO_SEGMENT: u64 = u64::MAX;
@@ -35,6 +37,7 @@ const MIN_FILTERED_ENTRIES: usize = 1_024;
 pub(crate) struct Memtable {
     list: SkipList,
     overwrites: OnceLock<OverwriteBuffer>,
+    unsorted: OnceLock<UnsortedPuts>,
     filter: OnceLock<KeyFilter>,
     /// The number of its predecessors.
     pub(crate) number: usize,
@@ -52,6 +55,7 @@ impl Memtable {
         Self {
             list: SkipList::new(supply),
             overwrites: OnceLock::new(),
+            unsorted: OnceLock::new(),
             filter: OnceLock::new(),
             number: 0,
             entries: AtomicUsize::new(0),
@@ -66,16 +70,17 @@ impl Memtable {
     pub(crate) fn successor(&self, supply: Arc<Supply>) -> Self {
         let entries = self.entries();
         let next = Self { number: self.number + 1, ..Self::new(supply.clone()) };
-        match self.overwrites.get() {
+        match (self.overwrites.get(), self.unsorted.get()) {
             // Most entries never reach the list, so their number would oversize a filter.
-            Some(buffer) => next.buffer_overwrites(buffer.first_bytes, supply),
-            None => next.expect_entries(entries),
+            (Some(buffer), _) => next.buffer_overwrites(buffer.first_bytes, supply),
+            (None, Some(puts)) => next.defer_sorting(puts.expected, supply),
+            (None, None) => next.expect_entries(entries),
         }
         next
     }
 
     /// Gives it a filter, if so many entries need one. Nothing may insert meanwhile.
-    pub(crate) fn expect_entries(&self, entries: usize) {
+    fn expect_entries(&self, entries: usize) {
         if entries >= MIN_FILTERED_ENTRIES && self.overwrites.get().is_none() {
             self.filter.get_or_init(|| {
                 let filter = KeyFilter::new(entries);
@@ -91,8 +96,19 @@ impl Memtable {
         self.overwrites.get_or_init(|| OverwriteBuffer::new(first_bytes, supply));
     }
 
+    /// Gives this memtable and its successors [`UnsortedPuts`], and a filter for so many entries.
+    pub(crate) fn defer_sorting(&self, entries: usize, supply: Arc<Supply>) {
+        self.expect_entries(entries);
+        self.unsorted.get_or_init(|| UnsortedPuts::new(entries, supply));
+    }
+
     /// Makes the list complete for the keys that start with these bytes.
-    fn prepare_read(&self, first_bytes: &RangeInclusive<u8>) {
+    fn prepare_scan(&self, first_bytes: &RangeInclusive<u8>) {
+        self.unsorted.get().into_iter().for_each(|puts| puts.sort_all(&self.list));
+        self.drain_overwrites(first_bytes);
+    }
+
+    fn drain_overwrites(&self, first_bytes: &RangeInclusive<u8>) {
         if let Some(buffer) = self.overwrites.get() {
             buffer.drain(first_bytes, &self.list);
         }
@@ -100,14 +116,18 @@ impl Memtable {
 
     /// Real bytes: what was taken from the allocator.
     pub(crate) fn bytes(&self) -> usize {
-        self.list.allocated() + self.overwrites.get().map_or(0, OverwriteBuffer::allocated)
+        self.list_bytes() + self.overwrites.get().map_or(0, OverwriteBuffer::allocated)
+    }
+
+    fn list_bytes(&self) -> usize {
+        self.list.allocated() + self.unsorted.get().map_or(0, UnsortedPuts::bytes)
     }
 
     /// The size that decides when to seal. It includes discarded versions, which bounds the WAL that
     /// this memtable keeps alive, and the time and memory of a replay.
     pub(crate) fn written_bytes(&self) -> usize {
         let buffered = self.overwrites.get().map_or(0, |it| it.absorbed().max(it.allocated()));
-        self.list.allocated() + buffered
+        self.list_bytes() + buffered
     }
 
     pub(crate) fn entries(&self) -> usize {
@@ -152,7 +172,10 @@ impl Memtable {
         if let Some(filter) = self.filter.get() {
             filter.add(key);
         }
-        if self.overwrites.get().is_some_and(|buffer| buffer.absorb(key, seqno, kind, value)) {
+        let unsorted = self.unsorted.get().filter(|_| kind == ValueKind::Put);
+        if self.overwrites.get().is_some_and(|buffer| buffer.absorb(key, seqno, kind, value))
+            || unsorted.is_some_and(|puts| puts.append(key, seqno, value))
+        {
             return Chain::default();
         }
         self.list.insert(key, seqno, kind, value)
@@ -185,8 +208,9 @@ impl Memtable {
             return None;
         }
         if let Some(&first) = key.first() {
-            self.prepare_read(&(first..=first));
+            self.drain_overwrites(&(first..=first));
         }
+        self.unsorted.get().into_iter().for_each(|puts| puts.sort_key(key, &self.list));
         self.list.seek(key, seek_tag(at))
     }
 }

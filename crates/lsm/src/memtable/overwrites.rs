@@ -13,7 +13,7 @@ use std::sync::Arc;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::skip_list::SkipList;
+use super::skip_list::{NODE_BYTES, SkipList};
 use super::supply::Supply;
 use crate::key::{Seqno, ValueKind, kind_of, pack, seqno_of};
 use crate::sync::Mutex;
@@ -24,8 +24,6 @@ const STRIPES: usize = 16;
 const MAX_KEY_BYTES: usize = 16;
 /// A version that would make its slot larger goes to the list.
 const MAX_SLOT_BYTES: usize = 32 << 10;
-/// The approximate size of a list node, besides its key and value.
-const NODE_BYTES: usize = 48;
 /// The memory of an empty slot, including spare room in the hash table.
 const SLOT_BYTES: usize = 2 * size_of::<Slot>();
 

@@ -31,6 +31,9 @@ const MAX_FINGER_STEPS: usize = 8;
 /// A list gets fingers at this height, which it reaches with about a thousand entries.
 const FINGERS_FROM_HEIGHT: usize = 6;
 
+/// The approximate size of a node, besides its key and value.
+pub(super) const NODE_BYTES: usize = 48;
+
 /// The fixed part of a node; `height` links, the key and the value follow.
 #[repr(C)]
 pub(crate) struct Node {

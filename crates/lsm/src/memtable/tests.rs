@@ -196,6 +196,33 @@ fn buffered_overwrites_keep_the_last_put_and_later_operands() {
 }
 
 #[test]
+fn unsorted_puts_are_read_like_sorted_ones() {
+    let supply = Arc::<Supply>::default();
+    let first = Memtable::new(supply.clone());
+    first.defer_sorting(2_000, supply.clone());
+    let (table, plain) = (first.successor(supply.clone()), Memtable::new(Arc::default()));
+    let (table, plain) = (Arc::new(table), Arc::new(plain));
+    for seqno in 1..=if cfg!(miri) { 300 } else { 5_000 } {
+        let random = meridian_base::random::nth(seqno);
+        let kind = if random.is_multiple_of(50) { ValueKind::Delete } else { ValueKind::Put };
+        let value = vec![7; if seqno == 77 { 70_000 } else { 5 }];
+        for memtable in [&table, &plain] {
+            memtable.insert(&(random % 1_500).to_le_bytes(), seqno, kind, &value);
+        }
+        if seqno.is_multiple_of(40) {
+            let (key, at) = ((random / 7 % 3_000).to_le_bytes(), seqno - random % 30);
+            assert_eq!(get(&table, &key, at), get(&plain, &key, at));
+        }
+    }
+    assert!(table.unsorted.get().unwrap().bytes() > 0);
+    assert_eq!(supply.allocated(), table.bytes());
+    assert_eq!(walk(&table), walk(&plain));
+    table.insert(b"last", 6_000, ValueKind::Put, b"");
+    drop(table);
+    assert_eq!(supply.allocated(), 0);
+}
+
+#[test]
 fn a_chain_is_due_once_its_operands_are_as_large_as_their_value() {
     let first_due = |value_bytes: usize| {
         let table = Memtable::new(Arc::default());

@@ -91,6 +91,8 @@ pub struct SavedReply {
 enum Remembered {
     /// A group without deltas, which is the usual command. It is allocated only for a retry.
     Reply(Option<SavedReply>),
+    /// A lone delta, which is the usual put. Its encoding of this length ends at [`Record::end`].
+    Encoded(usize),
     Shared(KnownWrite),
 }
 
@@ -105,18 +107,9 @@ impl Remembered {
     fn has_reply(&self) -> bool {
         match self {
             Self::Reply(reply) => reply.is_some(),
+            Self::Encoded(_) => false,
             Self::Shared(known) => known.reply().is_some(),
         }
-    }
-
-    fn share(&mut self) -> KnownWrite {
-        let reply = match self {
-            Self::Reply(reply) => reply.take(),
-            Self::Shared(known) => return known.clone(),
-        };
-        let known = KnownWrite::Group(Arc::new(KnownGroup { reply, ..KnownGroup::default() }));
-        *self = Self::Shared(known.clone());
-        known
     }
 }
 
@@ -127,6 +120,8 @@ struct Record {
     noted: Millis,
     /// In bytes.
     cost: usize,
+    /// The end of its bytes among all that [`Stripe::encoded`] has ever had.
+    end: u64,
     write: Remembered,
 }
 
@@ -135,6 +130,10 @@ struct Stripe {
     /// Oldest first. Records are numbered consecutively from `first`, and the numbers wrap.
     records: VecDeque<Record>,
     first: u32,
+    /// The deltas of the records, and the number of bytes before them. To free an allocation for each
+    /// old delta would wait for memory, and so would the next one to get it.
+    encoded: VecDeque<u8>,
+    dropped: u64,
     /// The number of each record.
     index: HashTable<u32>,
     /// Keyed, because clients choose the IDs. Nothing iterates over the index, so results do not
@@ -171,7 +170,7 @@ impl WriteIds {
             let mut stripe = stripe.lock();
             stripe.forget_before(now, self.ttl_ms);
             let at = stripe.position(name, stripe.hash_of(name))?;
-            Some(stripe.records[at].write.share())
+            stripe.share(at)
         };
         let known = find(self.stripe(name.0))?;
         let lacks_reply = matches!(&known, KnownWrite::Group(group) if group.reply.is_none());
@@ -195,15 +194,11 @@ impl WriteIds {
         if let Some(value) = delta.entry.value.as_ref().filter(|_| cost > self.stripe_bytes) {
             let stripped = Some(Box::new(fingerprint::strip(delta)));
             let known = KnownGroup { stripped, ..KnownGroup::default() };
-            return self.insert(
-                (id, table, token),
-                Remembered::group(known),
-                cost - value.len(),
-                now,
-            );
+            let known = (Remembered::group(known), &[][..]);
+            return self.insert((id, table, token), known, cost - value.len(), now);
         }
-        let known = KnownWrite::Delta(Arc::new(detached(delta)));
-        self.insert((id, table, token), Remembered::Shared(known), cost, now);
+        let encoded = delta.to_bytes();
+        self.insert((id, table, token), (Remembered::Encoded(encoded.len()), &encoded), cost, now);
     }
 
     /// Remembers a group. Of an oversized one only the name and the reply are kept.
@@ -230,20 +225,16 @@ impl WriteIds {
         if let Some(cost) = reply.as_ref().map(|reply| reply.bytes).filter(|it| *it <= capacity) {
             let deltas = known.deltas.clone();
             let large = Remembered::group(KnownGroup { deltas, reply, stripped: None });
-            self.stripes[STRIPES].lock().insert(
-                name,
-                (large, (cost + total).min(capacity)),
-                capacity,
-                now,
-            );
+            let cost = (cost + total).min(capacity);
+            self.stripes[STRIPES].lock().insert(name, (large, &[]), cost, capacity, now);
         }
-        self.insert(name, Remembered::group(known), total, now);
+        self.insert(name, (Remembered::group(known), &[]), total, now);
     }
 
-    fn insert(&self, name: Name, known: Remembered, cost: usize, now: Millis) {
+    fn insert(&self, name: Name, known: (Remembered, &[u8]), cost: usize, now: Millis) {
         let mut stripe = self.stripe(name.0).lock();
         stripe.forget_before(now, self.ttl_ms);
-        stripe.insert(name, (known, cost), self.stripe_bytes, now);
+        stripe.insert(name, known, cost, self.stripe_bytes, now);
     }
 
     /// Takes over the entries of the store that a split has replaced. `locate` gives a row its new
@@ -306,10 +297,32 @@ impl Stripe {
         self.index.find(hash, |number| self.records[position(number)].name == name).map(position)
     }
 
+    /// The place in [`Self::encoded`] of a record's end.
+    fn offset_of(&self, end: u64) -> usize {
+        usize::try_from(end - self.dropped).expect("it is within the ring")
+    }
+
+    fn share(&mut self, at: usize) -> Option<KnownWrite> {
+        let end = self.offset_of(self.records[at].end);
+        let write = &mut self.records[at].write;
+        let reply = match write {
+            Remembered::Reply(reply) => reply.take(),
+            Remembered::Encoded(len) => {
+                let encoded = Bytes::from_iter(self.encoded.range(end - *len..end).copied());
+                return Some(KnownWrite::Delta(Arc::new(Delta::from_bytes(&encoded).ok()?)));
+            }
+            Remembered::Shared(known) => return Some(known.clone()),
+        };
+        let known = KnownWrite::Group(Arc::new(KnownGroup { reply, ..KnownGroup::default() }));
+        *write = Remembered::Shared(known.clone());
+        Some(known)
+    }
+
     fn insert(
         &mut self,
         name: Name,
-        (write, cost): (Remembered, usize),
+        (write, encoded): (Remembered, &[u8]),
+        cost: usize,
         capacity: usize,
         now: Millis,
     ) {
@@ -318,13 +331,17 @@ impl Stripe {
             let record = &mut self.records[at];
             // A hint can bring a group before the proposal that has its reply.
             if !record.write.has_reply() && write.has_reply() {
+                // An encoded delta keeps its room.
+                let cost = cost.max(record.cost);
                 self.bytes = self.bytes - record.cost + cost;
                 (record.write, record.cost) = (write, cost);
             }
         } else {
             // Evicting first keeps a full ring from doubling for one more record.
             while self.bytes + cost > capacity && self.forget_oldest() {}
-            self.push(Record { name, hash, noted: now, cost, write });
+            self.encoded.extend(encoded);
+            let end = self.dropped + self.encoded.len() as u64;
+            self.push(Record { name, hash, noted: now, cost, end, write });
         }
         while self.bytes > capacity && self.forget_oldest() {}
     }
@@ -341,6 +358,9 @@ impl Stripe {
     fn forget_before(&mut self, now: Millis, ttl_ms: u64) {
         while self.records.front().is_some_and(|oldest| now.since(oldest.noted) > ttl_ms) {
             self.forget_oldest();
+            if self.records.is_empty() {
+                self.encoded = VecDeque::new();
+            }
         }
     }
 
@@ -349,7 +369,8 @@ impl Stripe {
         let entry = self.index.find_entry(oldest.hash, |number| *number == self.first);
         entry.expect("every record is indexed").remove();
         self.first = self.first.wrapping_add(1);
-        self.forgotten = oldest.noted;
+        self.encoded.drain(..self.offset_of(oldest.end));
+        (self.dropped, self.forgotten) = (oldest.end, oldest.noted);
         self.bytes -= oldest.cost;
         true
     }

@@ -103,9 +103,9 @@ impl Receipts {
         self.convert(now);
     }
 
-    /// Nearly every lookup is for a new write.
+    /// Nearly every lookup is for a new write, so few receipts are ever read.
     fn expect_misses(&self, tree: &Tree) {
-        tree.expect_entries(self.configs[0].memtable_bytes / ENTRY_BYTES);
+        tree.defer_sorting(self.configs[0].memtable_bytes / ENTRY_BYTES);
     }
 
     /// Moves the receipts of format 1 to the present trees. Those that it cannot move count as lost.
