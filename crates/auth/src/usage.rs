@@ -1,6 +1,7 @@
 //! What each user asks of one node: their rate limits, and who is refused first under overload.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use meridian_types::Millis;
 use serde::{Deserialize, Serialize};
@@ -84,36 +85,48 @@ impl Meter {
     }
 }
 
-/// The meters of the users that a node has served.
+/// The meters of the users that a node has served. A request locks only that of its user.
 #[derive(Debug, Default)]
-pub struct Usage(BTreeMap<String, Meter>);
+pub struct Usage(RwLock<BTreeMap<String, Mutex<Meter>>>);
+
+fn lock(meter: &Mutex<Meter>) -> MutexGuard<'_, Meter> {
+    meter.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 impl Usage {
+    fn meters(&self) -> RwLockReadGuard<'_, BTreeMap<String, Mutex<Meter>>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Decides whether a user may start a request. A congested node refuses those above the average.
     ///
     /// # Errors
     /// The limit that the user has reached.
     pub fn admit(
-        &mut self,
+        &self,
         user: &str,
         limits: RateLimits,
         is_congested: bool,
         now: Millis,
     ) -> Result<(), Excess> {
-        let meter = match self.0.get_mut(user) {
-            Some(meter) => meter,
-            None => self.0.entry(user.to_owned()).or_default(),
-        };
+        if !self.meters().contains_key(user) {
+            let mut meters = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            meters.entry(user.to_owned()).or_default();
+        }
+        let meters = self.meters();
+        // The user may have been dropped meanwhile.
+        let Some(mut meter) = meters.get(user).map(lock) else { return Ok(()) };
         meter.advance(limits, now);
         meter.excess().map_or(Ok(()), Err)?;
         let weight = meter.weight;
+        drop(meter);
         if !is_congested || weight <= LIGHT_BYTES {
             return Ok(());
         }
-        let active = self.0.values().filter(|it| now.since(it.updated) < ACTIVE_MS);
+        let others = meters.iter().filter(|(name, _)| *name != user).map(|(_, it)| lock(it));
+        let active = others.filter(|it| now.since(it.updated) < ACTIVE_MS);
         let (users, total) =
-            active.fold((0, 0), |(users, total), it| (users + 1, total + it.weight_at(now)));
-        debug_assert!(users > 0, "this user is active");
+            active.fold((1, weight), |(users, total), it| (users + 1, total + it.weight_at(now)));
         match weight > total / users {
             true => Err(Excess {
                 name: "percent of the node per user",
@@ -126,14 +139,15 @@ impl Usage {
 
     /// Promises a refused request its admission after `wait_ms`, so that the user's other requests
     /// cannot starve it. Only one at a time gets the promise, because its cost is still unknown.
-    pub fn reserve(&mut self, user: &str, wait_ms: u64, now: Millis) -> bool {
-        let free = self.0.get_mut(user).filter(|meter| meter.reserved_until < now);
-        free.map(|meter| meter.reserved_until = now.plus(wait_ms)).is_some()
+    pub fn reserve(&self, user: &str, wait_ms: u64, now: Millis) -> bool {
+        let meters = self.meters();
+        let free = meters.get(user).map(lock).filter(|meter| meter.reserved_until < now);
+        free.map(|mut meter| meter.reserved_until = now.plus(wait_ms)).is_some()
     }
 
     /// Counts the work of admitted requests.
-    pub fn charge(&mut self, user: &str, requests: u64, bytes: u64) {
-        if let Some(meter) = self.0.get_mut(user) {
+    pub fn charge(&self, user: &str, requests: u64, bytes: u64) {
+        if let Some(mut meter) = self.meters().get(user).map(lock) {
             meter.requests = meter.requests.saturating_add(requests * 1_000);
             meter.bytes = meter.bytes.saturating_add(bytes * 1_000);
             meter.weight += requests * REQUEST_BYTES + bytes;
@@ -141,8 +155,8 @@ impl Usage {
     }
 
     /// Forgets the users that no longer exist.
-    pub fn retain(&mut self, exists: impl Fn(&str) -> bool) {
-        self.0.retain(|user, _| exists(user));
+    pub fn retain(&self, exists: impl Fn(&str) -> bool) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|user, _| exists(user));
     }
 }
 
@@ -156,7 +170,7 @@ mod tests {
         limits: RateLimits,
         is_congested: impl Fn(u64) -> bool,
     ) -> [u64; N] {
-        let (mut usage, mut served) = (Usage::default(), [0; N]);
+        let (usage, mut served) = (Usage::default(), [0; N]);
         for now in 0..10_000 {
             for user in (0..N).filter(|user| now % pauses[*user] == 0) {
                 if usage.admit(&user.to_string(), limits, is_congested(now), Millis(now)).is_ok() {
@@ -183,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_large_reply_is_paid_off_unless_the_limit_changes() {
-        let (mut usage, limits) = (Usage::default(), RateLimits { requests: 0, bytes: 10 });
+        let (usage, limits) = (Usage::default(), RateLimits { requests: 0, bytes: 10 });
         usage.admit("ann", limits, false, Millis(0)).unwrap();
         usage.charge("ann", 1, 100);
         let excess = Excess { name: "bytes per second for this user", limit: 10, wait_ms: 4_001 };
@@ -196,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_refusal_tells_when_both_limits_admit_and_one_request_can_reserve_that_time() {
-        let (mut usage, limits) = (Usage::default(), RateLimits { requests: 10, bytes: 100 });
+        let (usage, limits) = (Usage::default(), RateLimits { requests: 10, bytes: 100 });
         usage.admit("ann", limits, false, Millis(1)).unwrap();
         usage.charge("ann", 20, 400);
         assert_eq!(usage.admit("ann", limits, false, Millis(1)).unwrap_err().wait_ms, 3_001);

@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
@@ -14,6 +16,9 @@ use crate::RequestError;
 
 /// A quarter of a small limit would leave no room for a third holder.
 const MIN_RESERVE: usize = 16;
+
+/// Holders share this many locks.
+const STRIPES: usize = 16;
 
 /// Whose share a claim counts against: a user or, where that is unknown, the source of the claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,16 +39,24 @@ impl Holder {
 
 /// A handle to a pool.
 #[derive(Clone, Debug)]
-pub struct Pool(Arc<Mutex<State>>);
+pub struct Pool(Arc<Shared>);
+
+/// A claim that need not wait locks only its holder's stripe.
+#[derive(Debug, Default)]
+struct Shared {
+    name: &'static str,
+    limit: AtomicUsize,
+    reserve: AtomicUsize,
+    used: AtomicUsize,
+    /// A holder without permits has no entry.
+    held: [Mutex<BTreeMap<Holder, usize>>; STRIPES],
+    line: Mutex<Line>,
+    /// A claim sets this before it looks for room, and a permit reads it after it has made some.
+    has_waiting: AtomicBool,
+}
 
 #[derive(Debug, Default)]
-struct State {
-    name: &'static str,
-    limit: usize,
-    reserve: usize,
-    used: usize,
-    /// No entry is zero.
-    held: BTreeMap<Holder, usize>,
+struct Line {
     /// The waiting claims of each holder, by ticket. No queue is empty.
     queues: BTreeMap<Holder, BTreeMap<u64, Waiting>>,
     last_ticket: u64,
@@ -55,33 +68,7 @@ struct Waiting {
     waker: Option<Waker>,
 }
 
-impl State {
-    fn held_by(&self, holder: Holder) -> usize {
-        self.held.get(&holder).copied().unwrap_or(0)
-    }
-
-    fn has_room(&self, holder: Holder, units: usize) -> bool {
-        let Some(free) = (self.limit + self.reserve).checked_sub(self.used + units) else {
-            return false;
-        };
-        // Adding one makes the last unit available, and is too little to take a holder past the limit.
-        (self.held_by(holder) + units) as u128 * self.reserve as u128
-            <= self.limit as u128 * (free as u128 + 1)
-    }
-
-    fn add(&mut self, holder: Holder, units: usize) {
-        self.used += units;
-        *self.held.entry(holder).or_default() += units;
-    }
-
-    fn remove(&mut self, holder: Holder, units: usize) {
-        self.used -= units;
-        match self.held_by(holder) - units {
-            0 => self.held.remove(&holder),
-            left => self.held.insert(holder, left),
-        };
-    }
-
+impl Line {
     fn dequeue(&mut self, holder: Holder, ticket: u64) -> Option<Waiting> {
         let queue = self.queues.get_mut(&holder)?;
         let waiting = queue.remove(&ticket);
@@ -90,28 +77,65 @@ impl State {
         }
         waiting
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    fn stripe(&self, holder: Holder) -> MutexGuard<'_, BTreeMap<Holder, usize>> {
+        lock(&self.held[usize::from(holder.0.to_le_bytes()[0]) % STRIPES])
+    }
+
+    /// Gives units to a holder that has room for them. So many of them are `new` to the pool.
+    fn add(&self, holder: Holder, units: usize, new: usize) -> Result<(), RequestError> {
+        let (limit, reserve) = (self.limit.load(SeqCst), self.reserve.load(SeqCst));
+        let mut held = self.stripe(holder);
+        let total = held.get(&holder).unwrap_or(&0) + units;
+        let fit = |used| {
+            let free = (limit + reserve).checked_sub(used + new)?;
+            // Adding one makes the last unit available, and is too little to take a holder past the limit.
+            let has_room = total as u128 * reserve as u128 <= limit as u128 * (free as u128 + 1);
+            has_room.then_some(used + new)
+        };
+        let refusal = RequestError::Overloaded { queue: self.name, limit };
+        self.used.fetch_update(SeqCst, SeqCst, fit).or(Err(refusal))?;
+        held.insert(holder, total);
+        Ok(())
+    }
+
+    fn take_from(&self, holder: Holder, units: usize) {
+        let mut held = self.stripe(holder);
+        match held.get(&holder).unwrap_or(&0) - units {
+            0 => held.remove(&holder),
+            left => held.insert(holder, left),
+        };
+    }
 
     /// Grants waiting claims, the smallest holder's first. None overtakes a claim that does not fit
     /// yet, so a large one cannot starve.
-    fn grant(&mut self) -> Vec<Waker> {
-        let mut granted = Vec::new();
+    fn grant(&self) {
+        if !self.has_waiting.load(SeqCst) {
+            return;
+        }
+        let (mut line, mut granted) = (lock(&self.line), Vec::new());
         loop {
-            let heads = self.queues.iter().filter_map(|(holder, queue)| {
+            let heads = line.queues.iter().filter_map(|(holder, queue)| {
                 let (ticket, waiting) = queue.first_key_value()?;
-                Some((self.held_by(*holder), *ticket, *holder, waiting.units))
+                let held = self.stripe(*holder).get(holder).copied().unwrap_or(0);
+                Some((held, *ticket, *holder, waiting.units))
             });
             match heads.min() {
-                Some((_, ticket, holder, units)) if self.has_room(holder, units) => {
-                    self.add(holder, units);
-                    granted.extend(self.dequeue(holder, ticket).and_then(|it| it.waker));
+                Some((_, ticket, holder, units)) if self.add(holder, units, units).is_ok() => {
+                    granted.extend(line.dequeue(holder, ticket).and_then(|it| it.waker));
                 }
-                _ => return granted,
+                _ => break,
             }
         }
-    }
-
-    const fn refusal(&self) -> RequestError {
-        RequestError::Overloaded { queue: self.name, limit: self.limit }
+        self.has_waiting.store(!line.queues.is_empty(), SeqCst);
+        drop(line);
+        granted.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -127,31 +151,21 @@ impl Pool {
     /// Without a reserve, a pool only orders the claims that wait.
     #[must_use]
     pub fn with_reserve(name: &'static str, limit: usize, reserve: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { name, limit, reserve, ..State::default() })))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Applies a change that may make room, and wakes the claims that get it.
-    fn update(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.lock();
-        change(&mut state);
-        let granted = state.grant();
-        drop(state);
-        granted.into_iter().for_each(Waker::wake);
+        let (limit, reserve) = (limit.into(), reserve.into());
+        Self(Arc::new(Shared { name, limit, reserve, ..Shared::default() }))
     }
 
     /// Changes the size. Existing permits stay valid.
     pub fn resize(&self, limit: usize, reserve: usize) {
-        self.update(|state| (state.limit, state.reserve) = (limit, reserve));
+        self.0.limit.store(limit, SeqCst);
+        self.0.reserve.store(reserve, SeqCst);
+        self.0.grant();
     }
 
     /// The units that are held.
     #[must_use]
     pub fn used(&self) -> usize {
-        self.lock().used
+        self.0.used.load(SeqCst)
     }
 
     /// Claims units without waiting, regardless of the claims that wait.
@@ -159,33 +173,38 @@ impl Pool {
     /// # Errors
     /// The holder has used up its share.
     pub fn try_claim(&self, holder: Holder, units: usize) -> Result<Permit, RequestError> {
-        let mut state = self.lock();
-        if !state.has_room(holder, units) {
-            return Err(state.refusal());
-        }
-        state.add(holder, units);
+        self.0.add(holder, units, units)?;
         Ok(Permit { pool: self.clone(), holder, units, ticket: None })
     }
 
     /// Waits for units, at most those of the limit. The callers must be bounded by another limit.
     pub async fn claim(&self, holder: Holder, units: usize) -> Permit {
-        let mut permit = Permit { pool: self.clone(), holder, units, ticket: None };
-        self.update(|state| {
-            state.last_ticket += 1;
-            (permit.units, permit.ticket) = (units.min(state.limit), Some(state.last_ticket));
-            let waiting = Waiting { units: permit.units, waker: None };
-            state.queues.entry(holder).or_default().insert(state.last_ticket, waiting);
-        });
+        let units = units.min(self.0.limit.load(SeqCst));
+        if !self.0.has_waiting.load(SeqCst)
+            && let Ok(permit) = self.try_claim(holder, units)
+        {
+            return permit;
+        }
+        let ticket = {
+            let Line { queues, last_ticket } = &mut *lock(&self.0.line);
+            *last_ticket += 1;
+            queues.entry(holder).or_default().insert(*last_ticket, Waiting { units, waker: None });
+            self.0.has_waiting.store(true, SeqCst);
+            *last_ticket
+        };
+        let mut permit = Permit { pool: self.clone(), holder, units, ticket: Some(ticket) };
+        self.0.grant();
         poll_fn(|cx| {
-            let mut state = self.lock();
-            let queued = state.queues.get_mut(&holder).zip(permit.ticket);
-            let Some(waiting) = queued.and_then(|(queue, ticket)| queue.get_mut(&ticket)) else {
+            let mut line = lock(&self.0.line);
+            let Some(waiting) = line.queues.get_mut(&holder).and_then(|it| it.get_mut(&ticket))
+            else {
                 return Poll::Ready(());
             };
             waiting.waker = Some(cx.waker().clone());
             Poll::Pending
         })
         .await;
+        permit.ticket = None;
         permit
     }
 }
@@ -206,30 +225,29 @@ impl Permit {
     /// # Errors
     /// That holder has used up its share. The permit stays as it was.
     pub fn transfer(&mut self, to: Holder) -> Result<(), RequestError> {
-        let mut state = self.pool.lock();
-        state.remove(self.holder, self.units);
-        if state.has_room(to, self.units) {
-            self.holder = to;
+        if to != self.holder {
+            self.pool.0.add(to, self.units, 0)?;
+            self.pool.0.take_from(std::mem::replace(&mut self.holder, to), self.units);
         }
-        state.add(self.holder, self.units);
-        if self.holder == to { Ok(()) } else { Err(state.refusal()) }
+        Ok(())
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.pool.update(|state| {
-            if self.ticket.and_then(|ticket| state.dequeue(self.holder, ticket)).is_none() {
-                state.remove(self.holder, self.units);
-            }
-        });
+        let pool = &self.pool.0;
+        if self.ticket.and_then(|it| lock(&pool.line).dequeue(self.holder, it)).is_none() {
+            pool.take_from(self.holder, self.units);
+            pool.used.fetch_sub(self.units, SeqCst);
+        }
+        pool.grant();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::pin::Pin;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::Ordering;
     use std::task::{Context, Wake};
 
     use super::*;
@@ -239,6 +257,10 @@ mod tests {
 
     fn fill(pool: &Pool, holder: Holder) -> Vec<Permit> {
         std::iter::from_fn(|| pool.try_claim(holder, 1).ok()).collect()
+    }
+
+    fn held_in(pool: &Pool) -> BTreeMap<Holder, usize> {
+        pool.0.held.iter().flat_map(|stripe| lock(stripe).clone()).collect()
     }
 
     /// A claim that is polled again only after it was woken.
@@ -275,11 +297,11 @@ mod tests {
             let all = [1, 2, 3].map(|holder| fill(&pool, Holder(holder)));
             assert_eq!(all[0].len(), limit);
             assert!(!all[1].is_empty() && (limit == 1 || !all[2].is_empty()), "{limit}");
-            assert!(pool.used() <= limit + pool.lock().reserve);
+            assert!(pool.used() <= limit + pool.0.reserve.load(SeqCst));
             let refusal = RequestError::Overloaded { queue: "things", limit };
             assert_eq!(pool.try_claim(ANN, 1).unwrap_err(), refusal);
             drop(all);
-            assert!(pool.used() == 0 && pool.lock().held.is_empty());
+            assert!(pool.used() == 0 && held_in(&pool).is_empty());
         }
     }
 
@@ -301,7 +323,7 @@ mod tests {
         assert!(permit.transfer(ANN).is_err());
         held.pop();
         permit.transfer(ANN).unwrap();
-        assert_eq!(pool.lock().held, BTreeMap::from([(ANN, 4)]));
+        assert_eq!(held_in(&pool), BTreeMap::from([(ANN, 4)]));
     }
 
     #[test]
@@ -326,6 +348,6 @@ mod tests {
         drop((first, held));
         drop(second);
         assert!(third.granted().is_some());
-        assert!(pool.used() == 0 && pool.lock().queues.is_empty());
+        assert!(pool.used() == 0 && lock(&pool.0.line).queues.is_empty());
     }
 }

@@ -12,7 +12,6 @@ use meridian_service::account::Account;
 use meridian_service::pool::Holder;
 use meridian_service::{RequestError, Service, Transacting, UserObserver};
 use meridian_types::Millis;
-use parking_lot::Mutex;
 
 use super::{Authenticator, Principal, rights};
 use crate::Cost;
@@ -31,7 +30,7 @@ pub struct RateLimiter {
     /// Without users there is nothing to limit or share, and requests take no lock.
     has_users: AtomicBool,
     started: Instant,
-    usage: Mutex<Usage>,
+    usage: Usage,
 }
 
 /// Passes each change on to the authenticator, which decodes it for both.
@@ -39,7 +38,7 @@ impl UserObserver for RateLimiter {
     fn users_changed(&self, encoded: &str) {
         self.has_users.store(!encoded.is_empty(), Ordering::Relaxed);
         self.authenticator.users_changed(encoded);
-        self.usage.lock().retain(|user| user == DEFAULT_USER || self.authenticator.knows(user));
+        self.usage.retain(|user| user == DEFAULT_USER || self.authenticator.knows(user));
     }
 
     fn has_password(&self) -> bool {
@@ -50,7 +49,7 @@ impl UserObserver for RateLimiter {
 impl RateLimiter {
     pub(crate) fn new(service: Arc<dyn Service>, authenticator: Arc<Authenticator>) -> Self {
         let (has_users, started) = (AtomicBool::new(false), Instant::now());
-        Self { service, authenticator, has_users, started, usage: Mutex::default() }
+        Self { service, authenticator, has_users, started, usage: Usage::default() }
     }
 
     pub(crate) fn has_users(&self) -> bool {
@@ -88,7 +87,7 @@ impl RateLimiter {
     pub fn charge(&self, caller: &Principal, cost: impl FnOnce() -> Cost) {
         let cost = self.has_users().then(cost);
         if let Some(Cost { keys, bytes }) = cost.filter(|cost| *cost != Cost::default()) {
-            self.usage.lock().charge(caller.name(), keys as u64, bytes as u64);
+            self.usage.charge(caller.name(), keys as u64, bytes as u64);
         }
     }
 
@@ -140,7 +139,7 @@ impl RateLimiter {
             let wait = Duration::from_millis(wait_ms);
             turn.wait = wait.min(patience);
             turn.is_admitted =
-                wait <= patience && self.usage.lock().reserve(caller.name(), wait_ms, self.now());
+                wait <= patience && self.usage.reserve(caller.name(), wait_ms, self.now());
         }
         *shared.lock() = turn.is_admitted.then_some(Ok(()));
         turn
@@ -155,6 +154,6 @@ impl RateLimiter {
         let caller = rights::current(&self.authenticator, caller, wall);
         let limits = caller.login().map(Login::limits).unwrap_or_default();
         let (is_congested, now) = (self.service.is_congested(), self.now());
-        self.usage.lock().admit(caller.name(), limits, is_congested, now)
+        self.usage.admit(caller.name(), limits, is_congested, now)
     }
 }
