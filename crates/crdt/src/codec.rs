@@ -36,7 +36,7 @@ impl VnodeClock {
     /// The clock's canonical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        dots_to_bytes(&self.seen)
+        append_dots(Vec::new(), &self.seen)
     }
 
     /// Reads a clock back.
@@ -52,11 +52,9 @@ impl Context {
     /// The context's canonical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(1 + self.seen.encoded_len_hint());
+        let mut out = Vec::new();
         self.encode_prerequisite(&mut out);
-        out.push(self.seen.version());
-        self.seen.encode(&mut out);
-        out
+        append_dots(out, &self.seen)
     }
 
     /// Reads a context back.
@@ -90,7 +88,7 @@ impl DotSet {
     /// The set's canonical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        dots_to_bytes(self)
+        append_dots(Vec::new(), self)
     }
 
     /// Reads a set back.
@@ -102,8 +100,8 @@ impl DotSet {
     }
 }
 
-fn dots_to_bytes(dots: &DotSet) -> Vec<u8> {
-    let mut out = Vec::with_capacity(1 + dots.encoded_len_hint());
+fn append_dots(mut out: Vec<u8>, dots: &DotSet) -> Vec<u8> {
+    out.reserve_exact(1 + dots.encoded_len_hint());
     out.push(dots.version());
     dots.encode(&mut out);
     out

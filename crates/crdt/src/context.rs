@@ -46,7 +46,7 @@ impl Context {
     }
 
     /// The write that replaces what this context's holder has seen besides its dots. A replica must
-    /// have it before it applies a write with this context (rule 9). The contexts in a row have none.
+    /// have it before it applies a write with this context. The contexts in a row have none.
     #[doc(hidden)]
     #[must_use]
     pub fn prerequisite(&self) -> Option<Dot> {
@@ -58,13 +58,6 @@ impl Context {
     #[must_use]
     pub fn after(self, prerequisite: Option<Dot>) -> Self {
         Self { prerequisite: prerequisite.map(Box::new), ..self }
-    }
-
-    /// The [prerequisite](Self::prerequisite), if a replica with this clock lacks it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unmet_by(&self, clock: &VnodeClock) -> Option<Dot> {
-        self.prerequisite().filter(|dot| !clock.contains(*dot))
     }
 
     /// The dots, by actor.

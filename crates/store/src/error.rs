@@ -78,7 +78,7 @@ pub enum StoreError {
         vnode: VnodeId,
     },
     /// A full pull has gone by this row, from a replica that had seen the write when it began: it
-    /// may have seen it go. Or the replica lacks the prerequisite of a write's context (rule 9).
+    /// may have seen it go. Or the replica lacks the prerequisite of a write's context.
     /// Nothing was changed; it may be tried again when the replica has caught up.
     #[error(
         "this replica of vnode {vnode} of keyspace {keyspace} has yet to catch up with {dot}; \

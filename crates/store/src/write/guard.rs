@@ -463,7 +463,8 @@ impl<'a> VnodeGuard<'a> {
 
 /// Refuses a write that would be shown beside the old values which its prerequisite removes.
 pub(crate) fn refuse_premature(vnode: &Vnode, context: &Context) -> Result<(), StoreError> {
-    let Some(dot) = context.unmet_by(vnode.clock()) else { return Ok(()) };
+    let unmet = context.prerequisite().filter(|dot| !vnode.clock().contains(*dot));
+    let Some(dot) = unmet else { return Ok(()) };
     let (keyspace, vnode) = vnode.id();
     Err(StoreError::BehindPull { keyspace, vnode, dot })
 }
