@@ -6,7 +6,8 @@
 //!
 //! - [`ValueCommand`] reads or writes the value of one key, in a table of any policy.
 //! - [`Transaction`] runs a [`Program`] on the keys of one vnode, on one replica.
-//! - [`items`] and [`steps`] hold the arguments of the programs on items and of mixed batches.
+//! - [`KeyCommand`], [`items`] and [`steps`] hold the arguments of the programs on keys, on items and
+//!   of mixed batches.
 //!
 //! This crate encodes nothing. `meridian-wire` gives these types the bytes that earlier releases
 //! understand, and converts the messages of the client API.
@@ -14,11 +15,13 @@
 #![deny(missing_docs)]
 
 pub mod items;
+mod key;
 mod lifetime;
 pub mod steps;
 mod transaction;
 mod value;
 
+pub use key::KeyCommand;
 pub use lifetime::Lifetime;
 use meridian_service::{Effect, RequestError};
 pub use transaction::{Program, Transaction};

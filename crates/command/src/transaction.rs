@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_service::account::Account;
-use meridian_service::{self as released, KeyVersion, ListCommand, Request};
+use meridian_service::{self as released, KeyVersion, ListCommand, RequestError};
 use meridian_types::{ConsistencyLevel, DcId, Limits, TableName, WriteId};
 
-use crate::items;
 use crate::steps::Step;
+use crate::{KeyCommand, items};
 
 /// A [`released::Transaction`] whose program can be any of a node's operations.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,6 +59,13 @@ impl Transaction {
         }
     }
 
+    /// The transaction that runs one command on a list.
+    #[must_use]
+    pub fn on_list(table: TableName, command: ListCommand, level: ConsistencyLevel) -> Self {
+        let (keys, read_only) = (command.keys().cloned().collect(), !command.operation.writes());
+        Self { read_only, ..Self::new(table, keys, Program::List(command), level) }
+    }
+
     /// The size of the transaction's keys and values in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -67,21 +74,26 @@ impl Transaction {
     }
 }
 
-impl From<released::Transaction> for Transaction {
-    fn from(it: released::Transaction) -> Self {
+impl TryFrom<released::Transaction> for Transaction {
+    type Error = RequestError;
+
+    fn try_from(it: released::Transaction) -> Result<Self, RequestError> {
         let program = match it.program {
-            released::Program::Requests(requests) => Program::Requests(requests),
+            released::Program::Requests(requests) => {
+                let commands = requests.into_iter().map(KeyCommand::try_from);
+                Program::Keys(commands.collect::<Result<_, _>>()?)
+            }
             released::Program::Commands(commands) => Program::Commands(commands),
             released::Program::List(command) => Program::List(command),
         };
-        Self {
+        Ok(Self {
             write_id: it.write_id,
             watched: it.watched,
             read_only: it.read_only,
             with_versions: it.with_versions,
             session: it.session,
             ..Self::new(it.table, it.keys, program, it.consistency)
-        }
+        })
     }
 }
 
@@ -92,7 +104,7 @@ impl From<released::Transaction> for Transaction {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Program {
     /// Key reads and writes, run in order. If one fails, none is applied.
-    Requests(Vec<Request>),
+    Keys(Vec<KeyCommand>),
     /// Input for a listener's [`released::Interpreter`].
     Commands(Bytes),
     /// One command on a list.
@@ -147,7 +159,7 @@ impl Program {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Requests(requests) => requests.iter().map(Request::bytes).sum(),
+            Self::Keys(commands) => commands.iter().map(KeyCommand::bytes).sum(),
             Self::Commands(commands) => commands.len(),
             Self::List(command) => command.operation.values().map(Bytes::len).sum(),
             Self::Merged(inputs) => inputs.iter().map(Bytes::len).sum(),
@@ -167,15 +179,15 @@ impl Program {
     #[must_use]
     pub const fn max_keys(&self, limits: &Limits) -> usize {
         match self {
-            Self::Requests(_) | Self::List(_) => limits.batch_keys,
+            Self::Keys(_) | Self::List(_) => limits.batch_keys,
             _ => limits.block_commands(),
         }
     }
 
-    /// Its requests, if it consists of them.
+    /// Its commands on keys, if it consists of them.
     #[must_use]
-    pub fn requests(&self) -> Option<&[Request]> {
-        if let Self::Requests(requests) = self { Some(requests) } else { None }
+    pub fn key_commands(&self) -> Option<&[KeyCommand]> {
+        if let Self::Keys(commands) = self { Some(commands) } else { None }
     }
 
     /// Whether it needs a table with sort keys.

@@ -1,16 +1,17 @@
 //! Commands on the value of one key, and their replies.
 
 use bytes::Bytes;
+use meridian_crdt::ContextToken;
 use meridian_service::{
     Condition, Delete, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, ReadValue,
     Request, RequestError, Touch, TouchOutcome,
 };
 use meridian_types::{ConsistencyLevel, Hlc, TableName, WriteId};
 
-use crate::{Program, Transaction, unexpected_reply};
+use crate::{KeyCommand, Program, Transaction, unexpected_reply};
 
 /// What a [`ValueCommand`] does.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Reads the values.
     Get,
@@ -63,7 +64,7 @@ impl Action {
 }
 
 /// Reads or writes the value of one key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ValueCommand {
     /// The table.
     pub table: TableName,
@@ -138,7 +139,7 @@ impl ValueCommand {
     pub fn into_transaction(mut self) -> Transaction {
         let (table, keys) = (self.table.clone(), vec![self.key.clone()]);
         let (level, write_id) = (self.level, self.write_id.take());
-        let program = Program::Requests(vec![self.into()]);
+        let program = Program::Keys(vec![KeyCommand::Value(self)]);
         Transaction { write_id, ..Transaction::new(table, keys, program, level) }
     }
 
@@ -148,26 +149,11 @@ impl ValueCommand {
         if let Action::Put { value, .. } = &self.action { Some(value) } else { None }
     }
 
-    /// The size of the key and the value.
+    /// The size of the key, the value and the context.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.key.len() + self.value().map_or(0, Bytes::len)
-    }
-}
-
-/// A request is one instruction of a [`Program`], and what protocol 5 forwards.
-impl From<ValueCommand> for Request {
-    fn from(command: ValueCommand) -> Self {
-        let ValueCommand { table, key, level: consistency, condition, with_context, .. } = command;
-        let (value, expiry) = match command.action {
-            Action::Get => return Self::Get(Get { table, key, consistency, with_context }),
-            Action::Touch(expiry) => return Self::Touch(Touch { table, key, expiry, consistency }),
-            Action::Put { value, expiry } => (Some(value), expiry),
-            Action::Delete { .. } => (None, Expiry::Never),
-        };
-        let (context, write_id) = (command.context, command.write_id);
-        let item = PutItem { key, value, expiry, context, write_id };
-        Self::Put(Put { table, item, condition, consistency, with_context })
+        let context = self.context.as_deref().map_or(0, ContextToken::unpacked_len);
+        self.key.len() + self.value().map_or(0, Bytes::len) + context
     }
 }
 

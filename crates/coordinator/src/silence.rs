@@ -12,6 +12,7 @@ use meridian_types::Millis;
 pub struct PeerSilence {
     heard_at: AtomicU64,
     linked_at: AtomicU64,
+    lost_at: AtomicU64,
     /// Since when a reply has been awaited in silence; 0 if the peer is not stalled.
     stalled_since: AtomicU64,
 }
@@ -53,6 +54,17 @@ impl PeerSilence {
     #[must_use]
     pub fn has_relinked_after(&self, time: Millis) -> bool {
         self.linked_at.load(Ordering::Relaxed) > time.0
+    }
+
+    /// Records that the peer counts as down from now on.
+    pub fn lost(&self, now: Millis) {
+        self.lost_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Whether a peer that is down may still have counted as alive at this time.
+    #[must_use]
+    pub fn was_lost_since(&self, time: Millis) -> bool {
+        self.lost_at.load(Ordering::Relaxed) >= time.0
     }
 
     /// Whether reads should ask other replicas first.

@@ -1,10 +1,10 @@
 //! The evaluator for typed tables: (snapshot of a slot, program) -> (replies, group of deltas).
 //!
-//! An [`Evaluation`] runs requests on a [`Snapshot`] and an overlay of its own pending writes. It
+//! An [`Evaluation`] runs commands on a [`Snapshot`] and an overlay of its own pending writes. It
 //! stores nothing: the caller takes the deltas from [`Evaluation::finish`] and stores all of them in
 //! one batch, or drops them.
 //!
-//! - `program`: requests and programs, each all or nothing.
+//! - `program`: commands and programs, each all or nothing.
 //! - `change`, `field`, `expiry`: what the steps of a change write.
 //! - `bounded`: bounded counters.
 //! - `items`: partitions of tables with sort keys.

@@ -7,13 +7,13 @@ use std::num::NonZeroI64;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use meridian_command::{Action, KeyCommand, ValueCommand};
 use meridian_crdt::typed::{
     Element, Expiry, Format, Kind, Mask, Operation, Seen, Subkey, increment,
 };
 use meridian_crdt::{Delta, DotSet};
 use meridian_service::{
-    Change, ChangeOutcome, Only, Outcome, Put, PutOutcome, Request, Results, Shows, Step,
-    StepOutcome,
+    Change, ChangeOutcome, Only, Outcome, PutOutcome, Results, Shows, Step, StepOutcome,
 };
 use meridian_types::{Limits, Millis, RowName};
 
@@ -25,7 +25,7 @@ use crate::{Settings, Snapshot, new_deadline};
 pub fn write_one_row<S: Snapshot>(
     snapshot: &mut S,
     settings: &Settings<'_>,
-    requests: &[Request],
+    commands: &[KeyCommand],
 ) -> Option<(Results, Vec<Write<S::Key>>)> {
     if settings.read_only || settings.is_unconfirmed || settings.format == Format::Release {
         return None;
@@ -33,9 +33,9 @@ pub fn write_one_row<S: Snapshot>(
     let expiry = &Expiry::without_head(settings.now);
     let mut writer =
         RowWriter { snapshot, settings, expiry, kind: None, done: StepOutcome::default() };
-    let (outcome, writes) = match requests {
-        [Request::Put(put)] if put.table == *settings.table => writer.put(put),
-        [Request::Change(change)] if change.table == *settings.table => writer.change(change),
+    let (outcome, writes) = match commands {
+        [KeyCommand::Value(put)] if put.table == *settings.table => writer.put(put),
+        [KeyCommand::Change(change)] if change.table == *settings.table => writer.change(change),
         _ => None,
     }?;
     Some((Results::Outcomes(outcome), writes))
@@ -53,13 +53,14 @@ struct RowWriter<'a, S> {
 }
 
 impl<S: Snapshot> RowWriter<'_, S> {
-    fn put(&mut self, Put { item, condition, .. }: &Put) -> Written<S> {
-        let deadline = new_deadline(item.expiry, self.settings.default_expiry);
+    fn put(&mut self, ValueCommand { key, action, condition, .. }: &ValueCommand) -> Written<S> {
+        let Action::Put { value, expiry } = action else { return None };
+        let deadline = new_deadline(*expiry, self.settings.default_expiry);
         if condition.is_some() || deadline.flatten().is_some_and(|at| at <= self.settings.now) {
             return None;
         }
-        let (set, subkey) = (Operation::Set(item.value.clone()?), single_row(None, Kind::Value));
-        let writes = self.write((&item.key, &subkey), &set, deadline)?;
+        let (set, subkey) = (Operation::Set(value.clone()), single_row(None, Kind::Value));
+        let writes = self.write((key, &subkey), &set, deadline)?;
         let (existed, stamp) = (Some(self.kind.is_some()), writes[0].delta.entry.stamp);
         Some((
             vec![Outcome::Put(PutOutcome { applied: true, existed, context: None, stamp })],

@@ -1,6 +1,7 @@
 //! Runs programs and their requests.
 
 use bytes::Bytes;
+use meridian_command::{Action, KeyCommand, ValueCommand};
 use meridian_crdt::typed::{Element, Format, Kind, Operation};
 use meridian_service::account::Account;
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
@@ -8,7 +9,7 @@ use meridian_service::items::{ItemAccess, ItemOperation, ItemOutcome};
 use meridian_service::{
     BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, KeyOutcome, KeyPart, ListCommand,
     ListOutcome, Outcome, PutOutcome, ReadKey, ReadValue, Request, RequestError, Results, Shows,
-    Slot, Step, StreamAccess, StreamRows, Touch, TouchOutcome, WriteCondition,
+    Slot, Step, StreamAccess, StreamRows, TouchOutcome, WriteCondition,
 };
 use meridian_types::{Limits, Millis, TableName};
 
@@ -95,14 +96,14 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         self.account = account;
     }
 
-    /// Runs a program of requests.
+    /// Runs a program of commands on keys.
     ///
     /// # Errors
     /// The program did not finish. Drop the evaluation without calling [`Self::finish`].
-    pub fn run_requests(&mut self, requests: &[Request]) -> Result<Results, Stop> {
-        let mut outcomes = Vec::with_capacity(requests.len());
-        for request in requests {
-            outcomes.push(self.request(request)?);
+    pub fn run_keys(&mut self, commands: &[KeyCommand]) -> Result<Results, Stop> {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        for command in commands {
+            outcomes.push(self.command(command)?);
         }
         Ok(Results::Outcomes(outcomes))
     }
@@ -110,7 +111,7 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
     /// Runs a program of one list command.
     ///
     /// # Errors
-    /// As [`Self::run_requests`].
+    /// As [`Self::run_keys`].
     pub fn run_list(&mut self, command: &ListCommand) -> Result<Results, Stop> {
         self.list_command(command).map(Results::List)
     }
@@ -118,10 +119,10 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
     /// Runs a program that gets the table's name, works on a [`Slot`] and encodes its own reply.
     ///
     /// # Errors
-    /// As [`Self::run_requests`].
+    /// As [`Self::run_keys`].
     pub fn run_on_slot(
         &mut self,
-        program: impl FnOnce(&TableName, &mut dyn Slot) -> Result<Bytes, RequestError>,
+        program: impl FnOnce(&TableName, &mut Self) -> Result<Bytes, RequestError>,
     ) -> Result<Results, Stop> {
         self.first_delta = self.overlay.deltas();
         let replies = program(self.overlay.settings.table, self);
@@ -172,35 +173,34 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         if self.is_dry_run { Vec::new() } else { self.overlay.into_writes() }
     }
 
-    /// Runs one request. If it fails, it leaves no pending write.
+    /// As [`Slot::run`], for a command of the node's own.
+    ///
+    /// # Errors
+    /// The command has failed, or the program has been aborted.
+    pub fn run_command(&mut self, command: &KeyCommand) -> Result<Outcome, RequestError> {
+        self.interpreted(|this| this.command(command))
+    }
+
+    /// Runs one command. If it fails, it leaves no pending write.
     ///
     /// # Errors
     /// See [`Stop`].
-    pub fn request(&mut self, request: &Request) -> Result<Outcome, Stop> {
-        match request {
-            Request::ReadKey(read) => self.read(read).map(Outcome::Key),
-            Request::Get(get) => {
-                self.check_table(&get.table)?;
-                self.get(&get.key).map(Outcome::Got)
-            }
-            Request::MultiGet(gets) => {
-                self.check_table(&gets.table)?;
-                self.multi_get(&gets.keys).map(Outcome::MultiGot)
-            }
-            Request::Change(change) => self.change(change).map(Outcome::Changed),
-            Request::Touch(touch) => self.touch(touch).map(Outcome::Touched),
-            Request::Put(put) => {
-                self.check_write(&put.table)?;
-                let item = &put.item;
-                let value = item.value.as_ref().map(|value| (value, item.expiry));
-                self.put(&item.key, value, put.condition).map(Outcome::Put)
-            }
-            Request::Delete(delete) => {
-                self.check_write(&delete.table)?;
-                self.put(&delete.key, None, None).map(Outcome::Put)
-            }
-            Request::Batch(batch) => {
-                self.check_write(&batch.table)?;
+    pub fn command(&mut self, command: &KeyCommand) -> Result<Outcome, Stop> {
+        let check = if command.writes() { Self::check_write } else { Self::check_table };
+        check(self, command.table())?;
+        match command {
+            KeyCommand::Value(ValueCommand { key, action, condition, .. }) => match action {
+                Action::Get => self.get(key).map(Outcome::Got),
+                Action::Put { value, expiry } => {
+                    self.put(key, Some((value, *expiry)), *condition).map(Outcome::Put)
+                }
+                Action::Delete { .. } => self.put(key, None, *condition).map(Outcome::Put),
+                Action::Touch(expiry) => self.touch(key, *expiry).map(Outcome::Touched),
+            },
+            KeyCommand::Change(change) => self.change(change).map(Outcome::Changed),
+            KeyCommand::Read(read) => self.read(read).map(Outcome::Key),
+            KeyCommand::Gets(gets) => self.multi_get(&gets.keys).map(Outcome::MultiGot),
+            KeyCommand::Puts(batch) => {
                 let limits = &self.overlay.settings.limits;
                 check_count(batch.items.len(), limits).map_err(Stop::Failed)?;
                 let results = batch.items.iter().map(|item| {
@@ -209,7 +209,6 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
                 });
                 Ok(Outcome::Batch(BatchOutcome { results: results.collect::<Result<_, _>>()? }))
             }
-            _ => Err(Stop::invalid("transaction", "only key reads and writes are allowed")),
         }
     }
 
@@ -294,7 +293,6 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
     }
 
     fn change(&mut self, change: &Change) -> Result<ChangeOutcome, Stop> {
-        self.check_write(&change.table)?;
         let kind = check_change(change, &self.overlay.settings.limits).map_err(Stop::Failed)?;
         let Change { replaces, condition, pop, shows, .. } = *change;
         let plan = Plan { kind, replaces, condition, steps: &change.steps, pop, shows };
@@ -328,10 +326,9 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         Ok(PutOutcome { applied: done.applied, existed, context: None, stamp: done.stamp })
     }
 
-    fn touch(&mut self, touch: &Touch) -> Result<TouchOutcome, Stop> {
-        self.check_write(&touch.table)?;
-        let at = new_deadline(touch.expiry, None).flatten();
-        let done = self.apply(&touch.key, plan_of(&[Step::new(Operation::Expire(at))]))?;
+    fn touch(&mut self, key: &Bytes, expiry: Expiry) -> Result<TouchOutcome, Stop> {
+        let at = new_deadline(expiry, None).flatten();
+        let done = self.apply(key, plan_of(&[Step::new(Operation::Expire(at))]))?;
         let step = done.steps.into_iter().next().unwrap_or_default();
         Ok(TouchOutcome { existed: step.existed, changed: step.changed })
     }
@@ -352,7 +349,7 @@ fn per_key<T>(result: Result<T, Stop>) -> Result<Result<T, RequestError>, Stop> 
 
 impl<S: Snapshot> Slot for Evaluation<'_, S> {
     fn run(&mut self, request: Request) -> Result<Outcome, RequestError> {
-        self.interpreted(|this| this.request(&request))
+        self.run_command(&request.try_into()?)
     }
 
     fn list(&mut self, command: &ListCommand) -> Result<ListOutcome, RequestError> {

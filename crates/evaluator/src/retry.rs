@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use meridian_command::{Action, KeyCommand, ValueCommand};
 use meridian_crdt::typed::{Element, Kind, Operation, label};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_service::{
-    Change, ChangeOutcome, KeyElement, Only, Outcome, Put, PutOutcome, Request, Results, Shows,
-    Step, StepOutcome, TouchOutcome,
+    Change, ChangeOutcome, KeyElement, Only, Outcome, PutOutcome, Results, Shows, Step,
+    StepOutcome, TouchOutcome,
 };
 use meridian_types::{Hlc, RowKey, RowName};
 
@@ -21,53 +22,58 @@ const OUTCOME_BYTES: usize = 96;
 
 /// Derives the reply of a program from the deltas that it wrote, if they determine it.
 #[must_use]
-pub fn replay(requests: &[Request], group: &[(RowKey, Delta)]) -> Option<Results> {
+pub fn replay(commands: &[KeyCommand], group: &[(RowKey, Delta)]) -> Option<Results> {
     let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
     // A part of a batch that found nothing to change has only left a trace.
     if let [(row, _)] = group
         && RowName::split(&row.key)?.1.starts_with(label::PREFIX)
     {
-        return requests.iter().map(replay_unchanged).collect::<Option<_>>().map(Results::Outcomes);
+        return commands.iter().map(replay_unchanged).collect::<Option<_>>().map(Results::Outcomes);
     }
     let put = |existed| Outcome::Put(PutOutcome { applied: true, existed, context: None, stamp });
-    let outcome = match requests {
-        // A delete writes only if the key exists.
-        [Request::Put(Put { item, .. })] => put(item.value.is_none().then_some(true)),
-        [Request::Delete(_)] => put(Some(true)),
-        [Request::Touch(_)] => Outcome::Touched(TouchOutcome { existed: true, changed: true }),
-        [Request::Change(change)] => Outcome::Changed(replay_change(change, group, stamp)?),
-        _ => return replay_puts(requests, group).map(Results::Outcomes),
+    let outcome = match commands {
+        [KeyCommand::Value(command)] => match command.action {
+            Action::Get => return None,
+            Action::Put { .. } => put(None),
+            // A delete writes only if the key exists.
+            Action::Delete { .. } => put(Some(true)),
+            Action::Touch(_) => Outcome::Touched(TouchOutcome { existed: true, changed: true }),
+        },
+        [KeyCommand::Change(change)] => Outcome::Changed(replay_change(change, group, stamp)?),
+        _ => return replay_puts(commands, group).map(Results::Outcomes),
     };
     Some(Results::Outcomes(vec![outcome]))
 }
 
 /// Handles a delete that found nothing.
-fn replay_unchanged(request: &Request) -> Option<Outcome> {
-    let applied = match request {
-        Request::Put(put) if put.item.value.is_none() => put.condition.is_none(),
-        Request::Delete(_) => true,
-        _ => return None,
+fn replay_unchanged(command: &KeyCommand) -> Option<Outcome> {
+    let KeyCommand::Value(ValueCommand { action: Action::Delete { .. }, condition, .. }) = command
+    else {
+        return None;
     };
+    let applied = condition.is_none();
     Some(Outcome::Put(PutOutcome { applied, existed: Some(false), ..PutOutcome::default() }))
 }
 
 /// Handles the part of an atomic batch: unconditional puts of distinct keys.
-fn replay_puts(requests: &[Request], group: &[(RowKey, Delta)]) -> Option<Vec<Outcome>> {
+fn replay_puts(commands: &[KeyCommand], group: &[(RowKey, Delta)]) -> Option<Vec<Outcome>> {
     let mut stamps: BTreeMap<Bytes, Hlc> = BTreeMap::new();
     for (row, delta) in group {
         let stamp = stamps.entry(RowName::split(&row.key)?.0).or_default();
         *stamp = delta.entry.stamp.max(*stamp);
     }
     let mut keys = BTreeSet::new();
-    let mut outcomes = Vec::with_capacity(requests.len());
-    for request in requests {
-        let Request::Put(Put { item, condition: None, .. }) = request else { return None };
-        if !keys.insert(&item.key) {
+    let mut outcomes = Vec::with_capacity(commands.len());
+    for command in commands {
+        let KeyCommand::Value(item @ ValueCommand { condition: None, .. }) = command else {
+            return None;
+        };
+        if matches!(item.action, Action::Get | Action::Touch(_)) || !keys.insert(&item.key) {
             return None;
         }
         let written = stamps.get(&item.key).copied();
         let (existed, stamp) =
-            (item.value.is_none().then_some(written.is_some()), written.unwrap_or_default());
+            (item.value().is_none().then_some(written.is_some()), written.unwrap_or_default());
         outcomes.push(Outcome::Put(PutOutcome { applied: true, existed, context: None, stamp }));
     }
     Some(outcomes)

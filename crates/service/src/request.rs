@@ -267,7 +267,10 @@ pub struct PutItem {
 }
 
 impl PutItem {
-    fn bytes(&self) -> usize {
+    /// The size of its key, value and context in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         let context = self.context.as_deref().map_or(0, ContextToken::unpacked_len);
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + context
     }

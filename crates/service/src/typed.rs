@@ -38,7 +38,9 @@ impl Change {
     pub const MAX_STEPS: usize = 10_000;
 
     /// How much of memory and links it takes, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.key.len() + self.steps.iter().map(Step::bytes).sum::<usize>()
     }
 }

@@ -173,6 +173,8 @@ pub enum Mutation {
     IgnoreRetryFence,
     /// A majority stores the receipt of a write that changed nothing.
     ForgetEmptyWrites,
+    /// An offer whose minter and witness are no majority waits for the pledges of one.
+    IgnorePledges,
 }
 
 #[cfg(debug_assertions)]

@@ -1,7 +1,7 @@
 //! Decides whether a write is new, repeated or unknown. Every ordering asks here.
 //!
 //! The ordering collects one [`Report`] from each node that it asks, and names the [`Holders`]: the
-//! nodes that have an earlier attempt if there is one. Four rules give the [`Verdict`].
+//! nodes that have an earlier attempt if there is one. Five rules give the [`Verdict`].
 //!
 //! | Rule | Disabled by |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | It is not new while an attempt may have been stored, or may still be | [`Mutation::IgnoreOpenAttempt`] |
 //! | A node denies it only if it would remember an attempt | [`Mutation::TrustShortMemory`] |
 //! | It is new only if the nodes that have not denied it cannot be its holders | [`Mutation::TrustOneDenial`] |
+//! | An offer that a minority will store is new only with a majority's [`Pledge`]s | [`Mutation::IgnorePledges`] |
 //!
 //! A verdict describes the past. To keep an earlier attempt from applying afterwards, each ordering
 //! has its own fence ([`Mutation::IgnoreRetryFence`]).
@@ -20,6 +21,7 @@
 //! | A vote | A majority | The [`Ledger`](crate::leadership::Ledger) |
 //! | The batchlog | A majority | The logged [`Attempts`](crate::batch::Attempts) |
 //! | Paxos | The register, and then a majority | A decision of the register |
+//! | QUORUM, after a local outage | A majority of all replicas | That of the ordering |
 //! | A restore | The node that got the batch | One attempt runs at a time |
 
 #[cfg(test)]
@@ -149,6 +151,14 @@ pub struct Pledge {
 }
 
 impl Pledge {
+    /// Whether an offer from `minter` to `witness` needs pledges.
+    #[must_use]
+    pub fn is_needed(holders: &Holders, minter: NodeId, witness: NodeId) -> bool {
+        let stores = |node| node == minter || node == witness;
+        let decides = matches!(holders, Holders::Majority(all) if all.is_majority(stores));
+        !decides && !broken(Mutation::IgnorePledges)
+    }
+
     /// The pledge that replaces `held`; `None` if that belongs to a younger attempt.
     #[must_use]
     pub fn after(held: Option<Self>, stamp: Hlc, dot: Dot) -> Option<Self> {
@@ -272,6 +282,11 @@ impl<T> Lookup<T> {
                 Holders::Majority(electorate) => !electorate.is_majority(may_hold),
             },
             "the nodes that have not denied a new write cannot have acknowledged it"
+        );
+        debug_assert!(
+            !matches!(&self.holders, Holders::Majority(all)
+                if self.needs_pledges && !all.is_majority(|node| self.has_answered(node))),
+            "a majority has pledged itself to a new offer"
         );
     }
 }

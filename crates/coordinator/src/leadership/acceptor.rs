@@ -126,6 +126,12 @@ impl Electorate {
         Self { owners: replicas.in_dc(dc).into(), target }
     }
 
+    /// Voters whose majority must also be one of `inner`, unless that is empty.
+    #[must_use]
+    pub fn nested(all: &[NodeId], inner: &[NodeId]) -> Self {
+        Self { owners: all.into(), target: inner.into() }
+    }
+
     /// The acceptors of a register, which may be in several datacenters.
     #[must_use]
     pub fn among(acceptors: &[NodeId]) -> Self {

@@ -10,7 +10,7 @@ use meridian_crdt::typed::{Kind, Operation, Subkey};
 use meridian_service::{KeyPart, ListCommand, ListOperation, ListOutcome, Mistyped, Slot};
 use meridian_types::{Hlc, NodeId, RowName};
 
-use crate::replica::{Cost, Group, Replica};
+use crate::replica::{Cost, Group, Replica, key_command};
 use crate::{START, change, found, key, read};
 
 const ALL: ListOperation = ListOperation::Range { start: 0, stop: -1 };
@@ -100,7 +100,7 @@ fn a_program_of_list_commands_behaves_like_a_vector() {
                 .collect();
             let run = replica.transact(|slot| {
                 if deletes {
-                    slot.request(&change("l", [Operation::Clear]))?;
+                    slot.command(&key_command(&change("l", [Operation::Clear])))?;
                 }
                 for (operation, expected) in &steps {
                     slot.list(&ListCommand::new(key("l"), operation.clone())).unwrap();

@@ -8,7 +8,7 @@ use meridian_evaluator::{Evaluation, Snapshot, Stop};
 use meridian_service::{Change, End, KeyPart, Only, Outcome, Request, Step};
 use meridian_types::{Hlc, Millis};
 
-use crate::replica::Replica;
+use crate::replica::{Replica, key_command};
 use crate::{change, change_of, found, get, key, pop, read, select};
 
 const KEYS: [&str; 4] = ["string", "set", "zset", "map"];
@@ -64,7 +64,7 @@ fn random_request(random: &mut SplitMix64, now: Millis) -> Request {
 
 /// The reply to a request, without timestamps.
 fn reply(evaluation: &mut Evaluation<'_, impl Snapshot>, request: &Request) -> String {
-    let mut outcome = evaluation.request(request);
+    let mut outcome = evaluation.command(&key_command(request));
     match &mut outcome {
         Ok(Outcome::Changed(done)) => done.stamp = Hlc::ZERO,
         Ok(Outcome::Got(got)) => got.values.iter_mut().for_each(|it| it.stamp = Hlc::ZERO),
@@ -77,7 +77,8 @@ fn reply(evaluation: &mut Evaluation<'_, impl Snapshot>, request: &Request) -> S
 
 /// A key's elements, read in small pages. Its count and its order must agree with them.
 fn contents(evaluation: &mut Evaluation<'_, impl Snapshot>, name: &str) -> String {
-    let mut run = |request: Request| found(&evaluation.request(&request).unwrap()).clone();
+    let mut run =
+        |request: Request| found(&evaluation.command(&key_command(&request)).unwrap()).clone();
     let (mut elements, mut after) = (Vec::new(), None);
     loop {
         let page = run(read(name, KeyPart::Page { after, limit: 3 }));

@@ -7,7 +7,7 @@ use meridian_service::{Change, Expiry, Put, PutItem, Request, Shows};
 use meridian_types::{Millis, RowKey};
 
 use crate::model::random_step;
-use crate::replica::{Group, Replica};
+use crate::replica::{Group, Replica, key_command, key_commands};
 use crate::{LEVEL, START, change, change_of, get, key, table, texts};
 
 fn random_write(random: &mut SplitMix64, (name, family): (&str, usize), now: Millis) -> Request {
@@ -49,13 +49,18 @@ fn the_short_way_gives_the_same_replies_and_deltas() {
             (Format::InLane(random.below(2)), Some(now.plus(25)));
         replicas[at].now.set(now);
         replicas[at].with_source(|source| {
-            let Some(done) = write_one_row(source, &settings, &program) else { return };
+            let Some(done) = write_one_row(source, &settings, &key_commands(&program)) else {
+                return;
+            };
             let mut evaluation = Evaluation::new(source, settings);
-            let expected = (evaluation.run_requests(&program).unwrap(), evaluation.finish());
+            let expected =
+                (evaluation.run_keys(&key_commands(&program)).unwrap(), evaluation.finish());
             assert_eq!(format!("{done:?}"), format!("{expected:?}"), "round {round}: {request:?}");
             short += 1;
         });
-        unsent.extend(replicas[at].transact(|it| it.request(&request)).map(|it| (1 - at, it.1)));
+        unsent.extend(
+            replicas[at].transact(|it| it.command(&key_command(&request))).map(|it| (1 - at, it.1)),
+        );
         // Late delivery leaves siblings, and keys of several types.
         for (to, group) in unsent.extract_if(.., |_| random.below(3) == 0) {
             replicas[to].store.apply_group(&group, None, now).unwrap();
@@ -76,7 +81,7 @@ fn increments_in_different_lanes_all_count_on_a_key_with_a_ttl() {
         replica.with_source(|source| {
             source.held_dots = lane;
             let mut evaluation = Evaluation::new(source, settings);
-            evaluation.request(&change("n", [Operation::Add(by)])).unwrap();
+            evaluation.command(&key_command(&change("n", [Operation::Add(by)]))).unwrap();
             evaluation.finish().remove(0).delta
         })
     });

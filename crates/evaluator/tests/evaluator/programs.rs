@@ -10,7 +10,7 @@ use meridian_service::{
 };
 use meridian_types::{KeyError, TableName};
 
-use crate::replica::{Group, Replica};
+use crate::replica::{Group, Replica, key_commands};
 use crate::{LEVEL, change, change_of, found, get, key, pop, read, select, table, texts};
 
 /// Runs its requests as EXEC does: an error does not stop the others.
@@ -62,7 +62,7 @@ fn a_failed_command_is_rolled_back_and_the_others_stay() {
 fn a_list_of_requests_fails_as_a_whole() {
     let replica = Replica::new(1);
     let program = [change("k", [Add(1)]), change("k", [Insert("a".into())])];
-    let refused = replica.transact(|evaluation| evaluation.run_requests(&program));
+    let refused = replica.transact(|evaluation| evaluation.run_keys(&key_commands(&program)));
     assert_eq!(refused.unwrap_err(), Mistyped::OtherKind.into());
     assert!(texts(&replica.one(&get("k")).unwrap()).is_empty());
 }
@@ -99,7 +99,7 @@ fn pops_and_ranks_see_pending_writes_and_an_abort_restores_the_index() {
         select("z", Span::All, 10),
     ];
     let aborted = [&program[..], &[change("z", [Add(1)])]].concat();
-    replica.transact(|evaluation| evaluation.run_requests(&aborted)).unwrap_err();
+    replica.transact(|evaluation| evaluation.run_keys(&key_commands(&aborted))).unwrap_err();
     assert_eq!(texts(&replica.one(&select("z", Span::All, 10)).unwrap()), ["b", "c"]);
 
     let (outcomes, _) = replica.run(&program);
@@ -123,7 +123,7 @@ fn the_reply_to_a_retry_is_derived_only_if_the_deltas_determine_it() {
     let replica = Replica::new(1);
     let replayed = |request: Request| {
         let (_, group) = replica.run(std::slice::from_ref(&request));
-        match replay(&[request], &group)? {
+        match replay(&key_commands(&[request]), &group)? {
             Results::Outcomes(mut outcomes) => outcomes.pop(),
             _ => unreachable!("the program is a list of requests"),
         }

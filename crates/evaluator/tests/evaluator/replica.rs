@@ -125,12 +125,14 @@ impl Replica {
 
     /// Runs requests as one program that must succeed.
     pub(crate) fn run(&self, requests: &[Request]) -> (Vec<Outcome>, Group) {
-        self.transact(|evaluation| requests.iter().map(|it| evaluation.request(it)).collect())
-            .unwrap()
+        self.transact(|evaluation| {
+            requests.iter().map(|it| evaluation.command(&key_command(it))).collect()
+        })
+        .unwrap()
     }
 
     pub(crate) fn one(&self, request: &Request) -> Result<Outcome, RequestError> {
-        Ok(self.transact(|evaluation| evaluation.request(request))?.0)
+        Ok(self.transact(|evaluation| evaluation.command(&key_command(request)))?.0)
     }
 }
 
@@ -279,4 +281,12 @@ impl Datacenters for Source<'_, '_> {
     }
 
     fn ask(&self, _: DcId, _: &Bytes, _: u64, _: u64) {}
+}
+
+pub(crate) fn key_command(request: &Request) -> meridian_command::KeyCommand {
+    request.clone().try_into().unwrap()
+}
+
+pub(crate) fn key_commands(requests: &[Request]) -> Vec<meridian_command::KeyCommand> {
+    requests.iter().map(key_command).collect()
 }

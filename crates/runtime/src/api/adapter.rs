@@ -1,7 +1,7 @@
 //! Turns the released requests and transactions into batches of commands, and replies into outcomes.
 
 use bytes::Bytes;
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
@@ -196,7 +196,7 @@ fn add_commands(batch: &mut Batch<'_>, request: Request) -> Result<Shape, Reques
             if is_serial_assignment(&change) {
                 batch.mode = Mode::Atomic;
             }
-            let program = Program::Requests(vec![Request::Change(change)]);
+            let program = Program::Keys(vec![KeyCommand::Change(change)]);
             let mut transaction = Transaction::new(table, keys, program, level);
             transaction.write_id = write_id;
             (Command::Program(transaction), Shape::Change(level))

@@ -64,8 +64,7 @@ impl ListMoves {
         }
         let (level, now) = (request.consistency, self.env.now());
         let part = |command: ListCommand| {
-            let mut part =
-                Transaction::from(command.into_transaction(request.table.clone(), level));
+            let mut part = Transaction::on_list(request.table.clone(), command, level);
             part.session.clone_from(&request.session);
             part
         };

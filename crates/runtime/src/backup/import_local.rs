@@ -104,7 +104,7 @@ impl Import<'_> {
         key: Bytes,
         level: ConsistencyLevel,
     ) -> Result<(), RequestError> {
-        let (table, program) = (self.table.def.name.clone(), Program::Requests(Vec::new()));
+        let (table, program) = (self.table.def.name.clone(), Program::Keys(Vec::new()));
         let mut transaction = Transaction::new(table, vec![key], program, level);
         transaction.read_only = true;
         self.importer.path.run_program(&self.left(), transaction, Origin::PEER).await.map(drop)

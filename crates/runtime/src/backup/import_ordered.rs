@@ -44,7 +44,7 @@ impl Import<'_> {
         let keys = records.chunk_by(|a, b| a.key == b.key).map(|it| it[0].key.clone()).collect();
         // It only names the keys, which transactions across slots may hold.
         let transaction =
-            Transaction::new(table.def.name.clone(), keys, Program::Requests(Vec::new()), level);
+            Transaction::new(table.def.name.clone(), keys, Program::Keys(Vec::new()), level);
         let command = Arc::new(Command {
             importer: Arc::clone(importer),
             table: Arc::clone(table),
@@ -90,7 +90,7 @@ impl Import<'_> {
             let restore = ListOperation::Restore { elements: vec![header.to_row()] };
             let command = ListCommand::new(records[0].key.clone(), restore);
             let transaction =
-                command.into_transaction(self.table.def.name.clone(), self.level).into();
+                Transaction::on_list(self.table.def.name.clone(), command, self.level);
             match self.importer.path.run_program(&call, transaction, Origin::CLIENT).await {
                 Ok(_) | Err(RequestError::Mistyped(_)) => {}
                 Err(error) => return Err(unreplicated(self.level, &error)),

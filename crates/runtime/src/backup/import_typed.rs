@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey, bounded, items};
 use meridian_service::{
-    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Request, RequestError,
-    Results, Shows, Step,
+    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, RequestError, Results,
+    Shows, Step,
 };
 use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
@@ -202,7 +202,7 @@ impl Import<'_> {
             changes.extend(self.changes(records[0], steps.clone(), Shows::Nothing));
             all.extend(records);
         }
-        let (table, program) = (self.table.def.name.clone(), Program::Requests(changes));
+        let (table, program) = (self.table.def.name.clone(), Program::Keys(changes));
         self.write_once(&all, Transaction::new(table, names, program, self.level)).await
     }
 
@@ -224,7 +224,7 @@ impl Import<'_> {
             let mut command = ListCommand::new(records[0].key.clone(), restore);
             command.expiry = records[0].expires.map_or(Expiry::Never, Expiry::At);
             let transaction =
-                command.into_transaction(self.table.def.name.clone(), self.level).into();
+                Transaction::on_list(self.table.def.name.clone(), command, self.level);
             self.write_once(records, transaction).await?;
         }
         Ok(())
@@ -302,10 +302,10 @@ impl Import<'_> {
     ///
     /// A string replaces the key and its deadline. Other types join the key's elements, which must
     /// not expire any earlier for that. A key or field of another type fails the transaction.
-    fn changes(&self, record: &Record, mut steps: Vec<Step>, shows: Shows) -> Vec<Request> {
+    fn changes(&self, record: &Record, mut steps: Vec<Step>, shows: Shows) -> Vec<KeyCommand> {
         let kind = steps.first().and_then(|it| it.operation.subkey(it.field.clone()).kind());
         let change = |condition, steps| {
-            Request::Change(Change {
+            KeyCommand::Change(Change {
                 table: self.table.def.name.clone(),
                 key: record.key.clone(),
                 kind,
@@ -336,11 +336,11 @@ impl Import<'_> {
     async fn transact(
         &self,
         keys: Vec<Bytes>,
-        changes: Vec<Request>,
+        changes: Vec<KeyCommand>,
         level: ConsistencyLevel,
     ) -> Result<Vec<Outcome>, RequestError> {
         let (table, left) = (self.table.def.name.clone(), self.left());
-        let transaction = Transaction::new(table, keys, Program::Requests(changes), level);
+        let transaction = Transaction::new(table, keys, Program::Keys(changes), level);
         let run = self.importer.path.run_program(&left, transaction, Origin::CLIENT);
         match run.await?.results {
             Some(Results::Outcomes(outcomes)) => Ok(outcomes),

@@ -14,9 +14,11 @@ use meridian_store::{ChangeSource, RowObserver};
 use meridian_types::TableId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::L2;
 use crate::cluster::TableRef;
+use crate::env::{STRIPES, Striped};
 
 /// The memory of each of the two backlogs.
 const BACKLOG_BYTES: usize = 8 << 20;
@@ -25,9 +27,18 @@ const KEYS_AT_ONCE: usize = 64;
 
 const RETRY_EVERY_MS: u64 = 500;
 
+/// One stripe of the keys that have just changed.
+struct Fresh(Backlog);
+
+impl Default for Fresh {
+    fn default() -> Self {
+        Self(Backlog::new(BACKLOG_BYTES / STRIPES))
+    }
+}
+
 /// The keys whose entries may be out of date.
 pub(super) struct ChangedKeys {
-    fresh: Mutex<Backlog>,
+    fresh: Striped<Fresh>,
     /// The keys of unavailable servers wait apart, so that they cannot crowd out the others.
     failed: Mutex<Backlog>,
     added: Notify,
@@ -35,8 +46,8 @@ pub(super) struct ChangedKeys {
 
 impl ChangedKeys {
     pub(super) fn new() -> Self {
-        let backlog = || Mutex::new(Backlog::new(BACKLOG_BYTES));
-        Self { fresh: backlog(), failed: backlog(), added: Notify::new() }
+        let failed = Mutex::new(Backlog::new(BACKLOG_BYTES));
+        Self { fresh: Striped::default(), failed, added: Notify::new() }
     }
 }
 
@@ -46,7 +57,7 @@ impl RowObserver for ChangedKeys {
             ChangeSource::Write => Change::Write,
             ChangeSource::Repair => Change::Repair,
         };
-        self.fresh.lock().add(table, key, change);
+        self.fresh.lock(xxh3_64(&key)).0.add(table, key, change);
         self.added.notify_one();
     }
 }
@@ -54,12 +65,10 @@ impl RowObserver for ChangedKeys {
 impl L2 {
     /// The invalidations that wait, and those that were dropped from a full backlog.
     pub(crate) fn backlog(&self) -> (u64, u64) {
-        let count = |backlog: &Mutex<Backlog>| {
-            let backlog = backlog.lock();
-            (backlog.pending() as u64, backlog.dropped())
-        };
-        let (fresh, failed) = (count(&self.changed.fresh), count(&self.changed.failed));
-        (fresh.0 + failed.0, fresh.1 + failed.1)
+        let count = |backlog: &Backlog| (backlog.pending() as u64, backlog.dropped());
+        let failed = count(&self.changed.failed.lock());
+        let fresh = self.changed.fresh.each().map(|it| count(&it.0));
+        fresh.fold(failed, |sum, more| (sum.0 + more.0, sum.1 + more.1))
     }
 
     pub(super) fn remove_later(&self, table: &TableRef, key: &[u8]) {
@@ -72,7 +81,7 @@ impl L2 {
         let fresh = async {
             loop {
                 self.changed.added.notified().await;
-                let changes = self.changed.fresh.lock().take();
+                let changes = self.changed.fresh.each().flat_map(|mut it| it.0.take()).collect();
                 self.follow_all(changes).await;
             }
         };

@@ -155,6 +155,8 @@ impl ClusterView {
     /// Publishes the reachable nodes.
     pub(crate) fn set_alive(&self, view: AliveView) {
         if **self.alive.load() != view {
+            let lost = self.others().filter(|it| self.is_alive(it.id) && !view.is_alive(it.id));
+            lost.for_each(|peer| peer.silence.lost(self.env.now()));
             self.alive.store(Arc::new(view));
         }
     }

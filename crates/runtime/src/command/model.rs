@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use meridian_command::{Program, Transaction, ValueCommand, ValueReply, unexpected_reply};
-use meridian_crdt::ContextToken;
 use meridian_service::{
     KeyOutcome, Outcome, ReadKey, RequestError, Results, Scan, ScanOutcome, TransactionOutcome,
 };
 use meridian_store::IndexBound;
-use meridian_types::{ConsistencyLevel, TableName};
+use meridian_types::{ConsistencyLevel, Hlc, TableName};
 use meridian_wire::v1::QueryIndexResponse;
 
 /// One read or write.
@@ -45,13 +44,9 @@ impl Command {
     /// The number of keys or elements, and the bytes, that admission control counts.
     pub(crate) fn size(&self) -> (usize, usize) {
         match self {
-            Self::Value(it) => {
-                (1, it.bytes() + it.context.as_deref().map_or(0, ContextToken::unpacked_len))
-            }
+            Self::Value(it) => (1, it.bytes()),
             Self::Program(it) => match &it.program {
-                Program::Requests(requests) if requests.len() == 1 => {
-                    (requests[0].keys(), it.bytes())
-                }
+                Program::Keys(commands) if commands.len() == 1 => (commands[0].count(), it.bytes()),
                 _ => (it.keys.len(), it.bytes()),
             },
             Self::Elements(read) => (1, read.key.len()),
@@ -83,6 +78,15 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// Whether the command has changed anything.
+    pub(crate) fn has_written(&self) -> bool {
+        match self {
+            Self::Value(reply) => reply.applied,
+            Self::Program(outcome) => outcome.stamp != Hlc::ZERO,
+            Self::Elements(_) | Self::Page(_) | Self::Matches(_) => false,
+        }
+    }
+
     /// The reply to a value command, which may have run as a program.
     pub(crate) fn into_value(self) -> Result<ValueReply, RequestError> {
         match self {

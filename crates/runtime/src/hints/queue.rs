@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use meridian_coordinator::message::WriteDelta;
@@ -11,12 +12,11 @@ use meridian_crdt::Delta;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_store::{GroupHint, Hint, HintError, HintLog, Undelivered};
 use meridian_types::{KeyspaceId, Millis, NodeId};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::HandoffPause;
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
+use crate::env::{ControlEvent, Env, Health, Spawner, Striped, spawner};
 use crate::net::{Call, Rpc};
 
 /// How often hints whose window has closed are dropped.
@@ -32,7 +32,7 @@ const MAINTAIN_EVERY_MS: u64 = 1_000;
 /// The overhead of a hint beyond its key and value.
 const HINT_WEIGHT: usize = 256;
 
-/// The maximum number of hints appended before their requests are notified.
+/// The maximum number of hints for one node that are appended before their requests are notified.
 const BATCH: usize = 256;
 
 /// A hint on its way to the log.
@@ -46,12 +46,20 @@ struct QueuedHint {
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    hints: VecDeque<QueuedHint>,
-    /// The size of the orders, including those that are being appended.
-    bytes: usize,
+    /// By target.
+    stripes: Striped<Stripe>,
+    /// The number of queued hints, and their size with that of those being appended.
+    hints: AtomicUsize,
+    bytes: AtomicUsize,
     /// Whether an append job is running and will check the queue again.
-    running: bool,
-    stopped: bool,
+    running: AtomicBool,
+    /// Read under the lock of a stripe.
+    stopped: AtomicBool,
+}
+
+#[derive(Default)]
+struct Stripe {
+    hints: VecDeque<QueuedHint>,
     /// The replicas that lack writes which no hint will bring.
     given_up: Undelivered,
 }
@@ -64,7 +72,7 @@ pub(crate) struct Hints {
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) pause: Arc<HandoffPause>,
     pub(crate) log: Arc<dyn HintLog>,
-    pub(crate) queue: Mutex<Queue>,
+    pub(crate) queue: Queue,
     /// Notified when the append job ends.
     pub(crate) idle: Notify,
     /// Notified when a node with pending hints no longer owns any vnode.
@@ -94,19 +102,20 @@ impl Hints {
             HINT_WEIGHT + name.len() + delta.entry.value.as_ref().map_or(0, Bytes::len)
         };
         let bytes: usize = hint.writes().map(size).sum();
-        let mut queue = self.queue.lock();
-        let fits = queue.hints.is_empty() || queue.bytes + bytes <= self.log.memory().queue_bytes();
-        let full = queue.hints.len() == MAX_QUEUED || !fits;
-        if queue.stopped || full {
+        let (queue, queued) = (&self.queue, self.queued());
+        let mut stripe = queue.stripes.lock(target.0);
+        let fits = queue.bytes.load(SeqCst) + bytes <= self.log.memory().queue_bytes();
+        if queue.stopped.load(SeqCst) || queued >= MAX_QUEUED || queued > 0 && !fits {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             // The running append job reports it.
-            queue.given_up.entry(target).or_default().insert(Some(hint.last.row.keyspace));
+            stripe.given_up.entry(target).or_default().insert(Some(hint.last.row.keyspace));
             return;
         }
-        queue.bytes += bytes;
-        queue.hints.push_back(QueuedHint { target, hint, bytes, call, durable });
-        let first = !std::mem::replace(&mut queue.running, true);
-        drop(queue);
+        queue.bytes.fetch_add(bytes, SeqCst);
+        queue.hints.fetch_add(1, SeqCst);
+        stripe.hints.push_back(QueuedHint { target, hint, bytes, call, durable });
+        let first = !queue.running.swap(true, SeqCst);
+        drop(stripe);
         if first {
             self.append_next();
         }
@@ -115,7 +124,7 @@ impl Hints {
     /// Makes a replica pull a write that this node will not send. Repetitions wait for [`Self::maintain`].
     pub(crate) fn leave_to_repair(&self, peer: NodeId, keyspace: KeyspaceId) {
         let keyspace = Some(keyspace);
-        if self.queue.lock().given_up.entry(peer).or_default().insert(keyspace) {
+        if self.queue.stripes.lock(peer.0).given_up.entry(peer).or_default().insert(keyspace) {
             self.report_gap(peer, keyspace);
         }
     }
@@ -132,12 +141,14 @@ impl Hints {
 
     /// Hints that are not in the log yet.
     pub(crate) fn queued(&self) -> usize {
-        self.queue.lock().hints.len()
+        self.queue.hints.load(SeqCst)
     }
 
     /// The targets and keyspaces for which hints were dropped since the last call.
     fn take_given_up(&self) -> Undelivered {
-        let mut given_up = std::mem::take(&mut self.queue.lock().given_up);
+        let stripes = self.queue.stripes.each();
+        let mut given_up: Undelivered =
+            stripes.flat_map(|mut it| std::mem::take(&mut it.given_up)).collect();
         for (target, keyspaces) in self.log.take_undelivered() {
             given_up.entry(target).or_default().extend(keyspaces);
         }
@@ -157,10 +168,12 @@ impl Hints {
 
     /// Refuses new hints, and waits for the append job to end.
     pub(crate) async fn stopped(&self) {
-        self.queue.lock().stopped = true;
+        self.queue.stopped.store(true, SeqCst);
+        // A hint that has missed this starts its job before it unlocks.
+        self.queue.stripes.each().for_each(drop);
         loop {
             let idle = self.idle.notified();
-            if !self.queue.lock().running {
+            if !self.queue.running.load(SeqCst) {
                 return;
             }
             idle.await;
@@ -173,28 +186,19 @@ impl Hints {
         self.log.flush()
     }
 
-    /// Ends the append job unless `goes_on` says that it continues.
-    fn give_back(&self, goes_on: impl FnOnce(&Queue) -> bool) -> bool {
-        let mut queue = self.queue.lock();
-        queue.running = goes_on(&queue);
-        if !queue.running {
-            self.idle.notify_waiters();
-        }
-        queue.running
-    }
-
     /// Appends a batch and notifies its requests. Returns whether more hints are queued.
     fn append_batch(&self) -> bool {
-        let batch: Vec<QueuedHint> = {
-            let mut queue = self.queue.lock();
-            let most = queue.hints.len().min(BATCH);
-            queue.hints.drain(..most).collect()
-        };
+        let mut batch = Vec::new();
+        for mut stripe in self.queue.stripes.each() {
+            let most = stripe.hints.len().min(BATCH);
+            self.queue.hints.fetch_sub(most, SeqCst);
+            batch.extend(stripe.hints.drain(..most));
+        }
         let mut waiting: Vec<(Call, NodeId)> = Vec::new();
         let mut targets = BTreeMap::<NodeId, usize>::new();
         for QueuedHint { target, hint, call, durable, bytes } in batch {
             let appended = self.log.append_group(target, &hint, durable);
-            self.queue.lock().bytes -= bytes;
+            self.queue.bytes.fetch_sub(bytes, SeqCst);
             match appended {
                 Ok(()) => {
                     *targets.entry(target).or_insert(0) += 1;
@@ -204,7 +208,9 @@ impl Hints {
                 }
                 Err(error) => {
                     let keyspace = Some(hint.last.row.keyspace);
-                    self.queue.lock().given_up.entry(target).or_default().insert(keyspace);
+                    let mut stripe = self.queue.stripes.lock(target.0);
+                    stripe.given_up.entry(target).or_default().insert(keyspace);
+                    drop(stripe);
                     self.note_append_failure(&error);
                 }
             }
@@ -223,7 +229,7 @@ impl Hints {
         for (call, target) in waiting {
             self.rpc.hint_stored(call, target);
         }
-        !self.queue.lock().hints.is_empty()
+        self.queued() > 0
     }
 
     /// Runs [`HintLog::maintain`] for as long as the node runs.
@@ -240,10 +246,11 @@ impl Hints {
     /// Appends each batch in a job of its own. Puts wait for some hints, so the jobs run in the
     /// foreground even if a background task queued the first hint.
     fn append_next(self: &Arc<Self>) {
-        let job = AppendJob { hints: Arc::clone(self), ended: false };
+        let job = AppendJob { hints: Arc::clone(self), has_run: false };
         self.block_in_front(move || {
+            let mut job = job;
             job.hints.append_batch();
-            job.end();
+            job.has_run = true;
         });
     }
 
@@ -305,22 +312,18 @@ spawner!(Hints);
 /// The exclusive right to append. It is released even if the job panics or never runs.
 struct AppendJob {
     hints: Arc<Hints>,
-    ended: bool,
-}
-
-impl AppendJob {
-    fn end(mut self) {
-        self.ended = true;
-        if self.hints.give_back(|queue| !queue.hints.is_empty()) {
-            self.hints.append_next();
-        }
-    }
+    has_run: bool,
 }
 
 impl Drop for AppendJob {
     fn drop(&mut self) {
-        if !self.ended {
-            self.hints.give_back(|_| false);
+        let Hints { queue, idle, .. } = &*self.hints;
+        // A hint that arrives before this is seen below, and a later one starts a job itself.
+        queue.running.store(false, SeqCst);
+        if self.has_run && self.hints.queued() > 0 && !queue.running.swap(true, SeqCst) {
+            self.hints.append_next();
+        } else {
+            idle.notify_waiters();
         }
     }
 }

@@ -54,7 +54,8 @@ impl Subsystems {
             "reservation release",
             Arc::clone(&self.pending).release_unused_reservations(),
         );
-        tasks.spawn(scope, "garbage collection", Arc::clone(&self.gc).run());
+        let collection = Arc::clone(&self.gc).run(self.write_coordinator.clone());
+        tasks.spawn(scope, "garbage collection", collection);
         tasks.spawn(scope, "due index upkeep", Arc::clone(&self.due_upkeep).run());
         tasks.spawn(scope, "garbage backlog", Arc::clone(&self.gc_backlog).run());
         tasks.spawn(scope, "receipt expiry", Arc::clone(&self.receipt_expiry).run());

@@ -45,8 +45,8 @@ use crate::write::{
     AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
     Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
     LoggedWrites, LongContexts, Offers, PartialContexts, PendingWrites, Planner, Prober,
-    PutContexts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps,
-    SerialUpkeep, SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator,
+    PutContexts, Receipts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches,
+    SerialOps, SerialUpkeep, SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator,
     WriteCoordinator,
 };
 
@@ -97,6 +97,7 @@ pub(super) struct Subsystems {
     pub(super) rebuild_state: Arc<RebuildState>,
     pub(super) completeness: Arc<Completeness>,
     pub(super) gc: Arc<TombstoneGc>,
+    pub(super) write_coordinator: Arc<WriteCoordinator>,
     pub(super) gc_backlog: Arc<GcBacklog>,
     pub(super) due_upkeep: Arc<DueIndexUpkeep>,
     pub(super) receipt_expiry: Arc<ReceiptExpiry>,
@@ -206,23 +207,24 @@ impl Subsystems {
         let receipt_expiry = build!(ReceiptExpiry { env store health cluster rpc floor });
         let gc_backlog = build!(GcBacklog: env store health cluster);
         let due_upkeep = build!(DueIndexUpkeep { env store health cluster });
-        let gc = build!(TombstoneGc { env store health cluster rpc load replica floor
-            backlog = gc_backlog });
+        let gc =
+            build!(TombstoneGc { env store health cluster rpc load floor backlog = gc_backlog });
         let retirement = build!(ActorRetirement { env store health cluster rpc votes });
         let verifier = build!(Verifier { env store health cluster rpc load gaps; results });
         let repair_server = build!(RepairServer { env store cluster rpc load anti_entropy gc
             retirement verifier });
 
         let catalog_sync = build!(CatalogSync { env store observer cluster rpc });
-        let learner = build!(LayoutLearner: env registers observer health cluster);
+        let learner =
+            build!(LayoutLearner { env registers observer health cluster; learning news });
         let modes = build!(TableModes: env registers health cluster);
         let acceptor = build!(Acceptor { env store registers health cluster rpc load replica
             anti_entropy learner modes; joined_unnamed votes early_commits });
         let proposer = build!(Proposer { env store cluster catalog_sync acceptor; state });
-        let reconfiguration = build!(Reconfiguration: env registers health cluster rpc replica
-            acceptor proposer);
-        let layout_chain = build!(LayoutChain: env registers cluster catalog_sync learner acceptor
-            proposer);
+        let reconfiguration = build!(Reconfiguration { env registers health cluster rpc replica
+            acceptor proposer; is_running });
+        let layout_chain = build!(LayoutChain { env registers cluster catalog_sync learner acceptor
+            proposer; recovering });
 
         let write_coordinator = build!(WriteCoordinator { env store cluster rpc load replica hints
             layout_chain });
@@ -239,12 +241,14 @@ impl Subsystems {
             votes prober sequencer });
         let offers = build!(Offers { env store cluster rpc load replica witness layout_chain
             writes = write_coordinator });
+        let receipts = build!(Receipts { env cluster rpc replica votes });
         let leaders = build!(LeaderRouter { env cluster rpc replica; last_sent });
         let snapshots = build!(SnapshotReads { env store cluster rpc load replica evaluator catch_up
             layout_chain coordinator = read_coordinator });
         let pending = build!(PendingWrites { env store batchlog intent_calls health cluster rpc load
-            replica hints votes; queued });
-        let intents = build!(Intents { env store intent_calls health cluster hints pending floor });
+            replica hints votes receipts; queued });
+        let intents = build!(Intents { env store intent_calls health cluster hints pending floor
+            write_coordinator });
         let batches = build!(BatchCoordinator { env batchlog health cluster rpc write_coordinator
             pending floor });
         let parts = build!(ReplicatedParts { env store health cluster leadership });
@@ -252,7 +256,8 @@ impl Subsystems {
             permits });
         let stager = build!(Stager { env store health cluster load replica evaluator
             write_coordinator leadership pending replicated = parts; parts added memory });
-        let staged = build!(StagedBatches { env store cluster rpc load leaders batches stager });
+        let staged = build!(StagedBatches { env store cluster rpc load leaders batches stager
+            receipts });
 
         let l2 = build!(L2: env store cluster read_coordinator; cache);
 
@@ -275,8 +280,8 @@ impl Subsystems {
         let summariser = build!(Summariser { env store replica merger folder });
         let claims = build!(Claims { env proposer holds = hold_resolver });
         let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
-            read_coordinator write_coordinator leaders leadership resolver merger row_reader claims;
-            queues contention syncs });
+            read_coordinator write_coordinator leaders leadership resolver merger row_reader claims
+            receipts; queues contention syncs });
         let sibling_caps = build!(SiblingCaps { env store hints read_coordinator folder; tracker });
         let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
             row_reader });
@@ -297,7 +302,7 @@ impl Subsystems {
         let committer =
             build!(Committer { drain folder partial long direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
-            serial committer });
+            serial committer receipts });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
         let atomic = build!(AtomicBatches { env store cluster batches staged l2 resolver row_reader
             sibling_caps partial planner rows serial = serial_batches });
@@ -456,6 +461,7 @@ impl Subsystems {
             rebuild_state,
             completeness,
             gc,
+            write_coordinator,
             gc_backlog,
             due_upkeep,
             receipt_expiry,

@@ -42,36 +42,18 @@ pub enum LearnError {
 
 /// Votes on layout decrees, and stores and applies the decided ones.
 pub(crate) struct LayoutLearner {
-    env: Arc<Env>,
-    registers: Arc<Registers>,
-    observer: Arc<ObserverSlot>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) registers: Arc<Registers>,
+    pub(crate) observer: Arc<ObserverSlot>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
     /// Held while a decree is stored and applied.
-    learning: Mutex<()>,
+    pub(crate) learning: Mutex<()>,
     /// Notified when a newer decree has been applied.
-    news: Notify,
+    pub(crate) news: Notify,
 }
 
 impl LayoutLearner {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        registers: Arc<Registers>,
-        observer: Arc<ObserverSlot>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-    ) -> Self {
-        Self {
-            learning: Mutex::default(),
-            news: Notify::new(),
-            env,
-            registers,
-            observer,
-            health,
-            cluster,
-        }
-    }
-
     /// Answers about a datacenter's chain. Blocks for a sync.
     pub(super) fn answer_for_layouts(
         self: &Arc<Self>,

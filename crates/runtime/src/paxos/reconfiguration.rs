@@ -32,43 +32,19 @@ const WITH_ALL: (Epoch, Needs) = (Epoch(0), Needs::All);
 
 /// Moves the Paxos groups of migrating vnodes to their new replicas.
 pub(crate) struct Reconfiguration {
-    env: Arc<Env>,
-    registers: Arc<Registers>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    acceptor: Arc<Acceptor>,
-    proposer: Arc<Proposer>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) registers: Arc<Registers>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) acceptor: Arc<Acceptor>,
+    pub(crate) proposer: Arc<Proposer>,
     /// Whether the task that reconfigures groups is running.
-    is_running: AtomicBool,
+    pub(crate) is_running: AtomicBool,
 }
 
 impl Reconfiguration {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        registers: Arc<Registers>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        acceptor: Arc<Acceptor>,
-        proposer: Arc<Proposer>,
-    ) -> Self {
-        Self {
-            is_running: AtomicBool::new(false),
-            env,
-            registers,
-            health,
-            cluster,
-            rpc,
-            replica,
-            acceptor,
-            proposer,
-        }
-    }
-
     /// Learns the groups of some vnodes from their previous owners before this node takes over, so
     /// that it cannot bootstrap new ones. Returns the vnodes that still lack answers.
     pub(crate) async fn hear_of_registers(self: &Arc<Self>, places: &[Place]) -> BTreeSet<Place> {

@@ -34,7 +34,7 @@ pub(crate) use receipt_expiry::ReceiptExpiry;
 pub(crate) use reporter::Reporter;
 pub(crate) use retirement::ActorRetirement;
 pub(crate) use server::RepairServer;
-pub(crate) use tombstone_gc::{DueIndexUpkeep, GcBacklog, TombstoneGc, ask_stability};
+pub(crate) use tombstone_gc::{DueIndexUpkeep, GcBacklog, Replicate, TombstoneGc, ask_stability};
 pub use verification::Verified;
 pub(crate) use verification::{Compared, Differing, Part, Verifier};
 

@@ -5,15 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures::future::select;
 use meridian_types::{Millis, RowKey, TableId};
-use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::env::Env;
+use crate::env::{Env, Striped};
 
 /// The most rows that wait. Others are found again by a later read.
 const MAX_WAITING: usize = 1_024;
@@ -46,69 +45,77 @@ struct Rows {
 /// Hands rows to the task that summarises them.
 #[derive(Default)]
 pub(crate) struct SummaryQueue {
-    rows: Mutex<Rows>,
-    /// Changes under that lock. It spares other requests the lock.
-    has_awaited: AtomicBool,
+    /// By vnode.
+    rows: Striped<Rows>,
+    queued: AtomicUsize,
+    /// While it is zero, requests take no lock.
+    awaited: AtomicUsize,
     added: Notify,
 }
 
 impl SummaryQueue {
     /// Queues a row. With `awaited_until`, its requests wait for the summary until that time.
     pub(super) fn add(&self, row: &RowKey, needs_value: bool, awaited_until: Option<Millis>) {
-        // The key may be a slice of a large message.
-        let key = Bytes::copy_from_slice(&row.key);
-        let (mut rows, name) = (self.rows.lock(), (row.table, key.clone()));
-        if rows.queued.len() >= MAX_WAITING && !rows.queued.contains_key(&name) {
-            return;
-        }
+        let Rows { queued, awaited } = &mut *self.rows.lock(row.vnode.0);
+        let (row, needed) = match queued.get_mut(&(row.table, row.key.clone())) {
+            Some(known) => known,
+            None if self.queued.load(Ordering::Relaxed) >= MAX_WAITING => return,
+            None => {
+                self.queued.fetch_add(1, Ordering::Relaxed);
+                // The key may be a slice of a large message.
+                let key = Bytes::copy_from_slice(&row.key);
+                queued.entry((row.table, key.clone())).or_insert((RowKey { key, ..*row }, false))
+            }
+        };
+        *needed |= needs_value;
         if let Some(until) = awaited_until {
-            let pending = || PendingSummary { ended: Arc::new(Semaphore::new(0)), until };
-            rows.awaited.entry(name.clone()).or_insert_with(pending);
-            self.has_awaited.store(true, Ordering::Relaxed);
+            awaited.entry((row.table, row.key.clone())).or_insert_with(|| {
+                self.awaited.fetch_add(1, Ordering::Relaxed);
+                PendingSummary { ended: Arc::new(Semaphore::new(0)), until }
+            });
         }
-        rows.queued.entry(name).or_insert((RowKey { key, ..*row }, false)).1 |= needs_value;
         self.added.notify_one();
     }
 
     /// Waits for rows, and takes them all. The caller must [finish](Self::finish) each.
     pub(crate) async fn take(&self) -> Vec<(RowKey, bool)> {
         self.added.notified().await;
-        std::mem::take(&mut self.rows.lock().queued).into_values().collect()
+        let all = self.rows.each().flat_map(|mut it| std::mem::take(&mut it.queued).into_values());
+        all.inspect(|_| _ = self.queued.fetch_sub(1, Ordering::Relaxed)).collect()
     }
 
     /// Releases the requests that wait for a row, whether or not it has a summary now.
     pub(crate) fn finish(&self, row: &RowKey) {
-        let mut rows = self.rows.lock();
-        if let Some(pending) = rows.awaited.remove(&(row.table, row.key.clone())) {
+        let name = (row.table, row.key.clone());
+        if let Some(pending) = self.rows.lock(row.vnode.0).awaited.remove(&name) {
             pending.ended.close();
-            self.has_awaited.store(!rows.awaited.is_empty(), Ordering::Relaxed);
+            self.awaited.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// What a request for a row should wait for.
     pub(crate) fn pending(&self, row: &RowKey, env: &Env) -> Option<PendingSummary> {
-        self.first_pending(row.table, || row.key.clone(), <[u8]>::eq, env)
+        self.first_pending(|| row.clone(), <[u8]>::eq, env)
     }
 
     /// What a request for the rows with a prefix should wait for.
     pub(crate) fn pending_under(
         &self,
-        table: TableId,
-        prefix: impl FnOnce() -> Bytes,
+        prefix: impl FnOnce() -> RowKey,
         env: &Env,
     ) -> Option<PendingSummary> {
-        self.first_pending(table, prefix, <[u8]>::starts_with, env)
+        self.first_pending(prefix, <[u8]>::starts_with, env)
     }
 
     fn first_pending(
         &self,
-        table: TableId,
-        start: impl FnOnce() -> Bytes,
+        start: impl FnOnce() -> RowKey,
         matches: fn(&[u8], &[u8]) -> bool,
         env: &Env,
     ) -> Option<PendingSummary> {
-        let start = self.has_awaited.load(Ordering::Relaxed).then(start)?;
-        let (rows, now) = (self.rows.lock(), env.now());
+        let RowKey { table, vnode, key: start, .. } =
+            (self.awaited.load(Ordering::Relaxed) > 0).then(start)?;
+        let (rows, now) = (self.rows.lock(vnode.0), env.now());
         let later = rows.awaited.range((table, start.clone())..);
         let mut found = later.take_while(|((id, key), _)| *id == table && matches(key, &start));
         found.find_map(|(_, pending)| (now < pending.until).then(|| pending.clone()))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::batch::keepers;
 use meridian_coordinator::{BatchPlan, BatchWrite, WritePlan};
 use meridian_crdt::Context;
@@ -262,10 +262,10 @@ impl AtomicBatches {
                     let own = self.rank(&table, &command.key);
                     let rank = ranks.entry((table.def.id, vnode)).or_insert(own);
                     if let Some(Part { transaction, positions, .. }) = sorted.parts.get_mut(rank)
-                        && let Program::Requests(requests) = &mut transaction.program
+                        && let Program::Keys(commands) = &mut transaction.program
                     {
                         transaction.keys.push(command.key.clone());
-                        requests.push(command.clone().into());
+                        commands.push(KeyCommand::Value(command.clone()));
                         positions.push(at);
                         continue;
                     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_service::RequestError;
 use meridian_types::{RowKey, VnodeId, WriteId};
@@ -10,11 +11,11 @@ use super::drain::Drain;
 use super::folding::Folder;
 use super::long_contexts::LongContexts;
 use super::order::{DirectWrites, LedWrites, LoggedWrites, SerialOps, scope_of};
-use super::partial_contexts::{PartialContexts, is_applied};
+use super::partial_contexts::PartialContexts;
 use super::plan::Strategy;
 use super::scope::Scope;
 use crate::cluster::TableRef;
-use crate::command::{Reply, ValueCommand};
+use crate::command::Reply;
 
 /// A planned command that one node executes.
 #[derive(Clone, Copy)]
@@ -84,7 +85,7 @@ impl Committer {
                 .await?,
             ),
         };
-        if !reports.is_empty() && is_applied(&reply) {
+        if !reports.is_empty() && reply.has_written() {
             self.partial.report(reports);
         }
         if let Some(token) = LongContexts::of(&mut reply)
@@ -96,6 +97,6 @@ impl Committer {
     }
 }
 
-pub(super) fn row_of(table: &TableRef, vnode: VnodeId, command: &ValueCommand) -> RowKey {
-    RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key: command.key.clone() }
+pub(super) fn row_of(table: &TableRef, vnode: VnodeId, key: &Bytes) -> RowKey {
+    RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key: key.clone() }
 }

@@ -18,7 +18,7 @@
 //!    command at that place, and produces deltas: each has a dot, which names it for ever, and a context,
 //!    which names what it replaces.
 //! 5. **Replicate** the deltas (`replicate`). This one function sends them, counts acknowledgements,
-//!    stores hints and answers. Folds and restores mint their own deltas, and enter here.
+//!    stores hints and answers. Folds, restores and collection mint their own deltas, and enter here.
 //!
 //! # Why it is safe
 //!
@@ -78,8 +78,8 @@ pub(crate) use long_contexts::LongContexts;
 pub(crate) use order::{
     BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, IntentCalls, Intents,
     LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers, PendingWrites, Prober,
-    ReplicatedParts, Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn, Work,
-    quorum_of, refused, scope_of, undecided, unreplicated,
+    Receipts, ReplicatedParts, Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn,
+    Work, quorum_of, refused, scope_of, undecided, unreplicated,
 };
 pub(crate) use partial_contexts::PartialContexts;
 pub(crate) use plan::{Planner, is_serial_assignment, only_command};

@@ -11,15 +11,13 @@ use meridian_command::Transaction;
 use meridian_command::items::WriteAction;
 use meridian_crdt::typed::items::{Deleted, Position};
 use meridian_crdt::{Context, DotSet, Row};
-use meridian_service::{Outcome, PartialContext, RequestError, Results};
+use meridian_service::{PartialContext, RequestError};
 use meridian_store::{Store, WantedRow};
 use meridian_types::{ConsistencyLevel, RowName, WriteId};
-use meridian_wire::v1::WriteItemsResponse;
-use prost::Message;
 
 use super::plan::Strategy;
 use crate::cluster::TableRef;
-use crate::command::{Action, KEYS_AT_ONCE, Reply, Resolver, ValueCommand};
+use crate::command::{Action, KEYS_AT_ONCE, Resolver, ValueCommand};
 use crate::coordinate::ReadCoordinator;
 use crate::env::Env;
 use crate::load::Budget;
@@ -174,20 +172,5 @@ impl PartialContexts {
             loading.wait_until(&self.env, budget.deadline()).await;
         }
         Some(self.store.read(&row).ok()?.row)
-    }
-}
-
-/// Whether the conditions of a put, a delete or a batch of items have held.
-pub(super) fn is_applied(reply: &Reply) -> bool {
-    match reply {
-        Reply::Value(reply) => reply.applied,
-        Reply::Program(outcome) => match &outcome.results {
-            Some(Results::Outcomes(all)) => matches!(&all[..], [Outcome::Put(put)] if put.applied),
-            Some(Results::Replies(reply)) => {
-                WriteItemsResponse::decode(&reply[..]).is_ok_and(|it| it.applied)
-            }
-            _ => false,
-        },
-        Reply::Elements(_) | Reply::Page(_) | Reply::Matches(_) => false,
     }
 }

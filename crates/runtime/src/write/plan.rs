@@ -4,12 +4,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_crdt::typed::{Kind, Operation};
 use meridian_evaluator::{check_change, check_count, check_read};
-use meridian_service::{
-    Change, Condition, KeyPart, Only, ReadKey, Request, RequestError, Scan, Shows,
-};
+use meridian_service::{Change, Condition, KeyPart, Only, ReadKey, RequestError, Scan, Shows};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Limits, VnodeId, WriteId};
 
@@ -249,8 +247,7 @@ impl Planner {
         let table = self.table_of(command)?;
         table.check_inside()?;
         if let Command::Program(part) = command
-            && let Program::Requests(requests) = &part.program
-            && let [Request::Change(change)] = &requests[..]
+            && let Some([KeyCommand::Change(change)]) = part.program.key_commands()
             && is_serial_assignment(change)
         {
             let (name, key) = (part.table.clone(), change.key.clone());
@@ -364,8 +361,8 @@ impl Planner {
     ) -> Result<Step<'c>, RequestError> {
         let feature = match &transaction.program {
             Program::List(_) => Feature::Collection,
-            Program::Requests(requests) => match &requests[..] {
-                [Request::Change(change)] => {
+            Program::Keys(commands) => match &commands[..] {
+                [KeyCommand::Change(change)] => {
                     check_change(change, self.limits()).map(|_| Feature::Collection)?
                 }
                 _ => Feature::Transaction,
@@ -458,17 +455,17 @@ pub(crate) fn only_command(
     transaction: &Transaction,
 ) -> Result<Option<ValueCommand>, RequestError> {
     let Transaction { table, keys, program, watched, read_only, .. } = transaction;
-    if let ([key], Program::Requests(requests)) = (&keys[..], program)
-        && watched.iter().all(|(watched, _)| watched == key)
-    {
-        let Some(request) = requests.first() else { return Ok(None) };
-        if let Some(command) = ValueCommand::from_request(request.clone())
-            && (requests.len(), &command.table, &command.key) == (1, table, key)
-            && !(*read_only && command.action.writes())
+    let only_key =
+        keys.first().filter(|key| keys.len() == 1 && watched.iter().all(|it| it.0 == **key));
+    match (only_key, program.key_commands()) {
+        (Some(_), Some([])) => return Ok(None),
+        (Some(key), Some([KeyCommand::Value(it)]))
+            if (&it.table, &it.key) == (table, key) && !(*read_only && it.action.writes()) =>
         {
             let (level, write_id) = (transaction.consistency, transaction.write_id);
-            return Ok(Some(ValueCommand { level, write_id, ..command }));
+            return Ok(Some(ValueCommand { level, write_id, ..it.clone() }));
         }
+        _ => {}
     }
     let why = "on a table that is not typed, a transaction is at most one get, put, delete or \
                touch of its only key";

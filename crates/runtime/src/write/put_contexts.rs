@@ -10,11 +10,11 @@ use bytes::Bytes;
 use meridian_crdt::{Context, Dot, DotSet, RowVersion, Shortening};
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, Millis, ReadClass, RowKey, TableName};
-use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::survey::{Survey, Surveyor};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Spawner, Striped, spawner};
 
 /// A context with more gaps is compared with the local row.
 const MAX_GAPS: usize = 16;
@@ -22,8 +22,8 @@ const MAX_GAPS: usize = 16;
 /// A context that is left with more gaps starts a task.
 const MAX_CONTENDED_GAPS: usize = 32;
 
-/// The most tasks and results.
-const MAX_TASKS: usize = 1_024;
+/// The most tasks and results in a stripe.
+const MAX_TASKS: usize = 64;
 
 /// A result that no put has taken for this long gives way to a new task.
 const KEEP_MS: u64 = 5_000;
@@ -51,7 +51,7 @@ pub(crate) struct PutContexts {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) surveyor: Arc<Surveyor>,
     /// The oldest comes first.
-    pub(crate) tasks: Mutex<VecDeque<Arc<Task>>>,
+    pub(crate) tasks: Striped<VecDeque<Arc<Task>>>,
 }
 
 impl PutContexts {
@@ -73,7 +73,7 @@ impl PutContexts {
         if is_short(seen, MAX_CONTENDED_GAPS) {
             return;
         }
-        let (mut tasks, now) = (self.tasks.lock(), self.env.now());
+        let (mut tasks, now) = (self.tasks.lock(xxh3_64(key)), self.env.now());
         if let Some(at) = tasks.iter().position(|it| it.row == row && seen.contains(it.put)) {
             let Some(result) = tasks[at].result.get() else { return };
             result.iter().for_each(|shortening| shortening.apply(&version.row, seen));

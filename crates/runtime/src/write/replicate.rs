@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt};
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
 use meridian_coordinator::{
     Cause, Failure, PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite,
     WritePlan,
 };
-use meridian_crdt::Context;
+use meridian_crdt::{Context, Delta};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, Store};
 use meridian_transport::Class;
@@ -30,6 +31,7 @@ use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{Awaited, Call, Exchange, Rpc, UNHURRIED, encode};
 use crate::paxos::LayoutChain;
+use crate::repair::Replicate;
 use crate::replica::Replica;
 
 /// A row of this size would hold up the requests behind it, so other datacenters pull it. Several rows
@@ -420,6 +422,24 @@ impl WriteCoordinator {
     fn error_of(&self, row: &RowKey, failure: Failure) -> RequestError {
         self.layout_chain.note_owners(row, &failure);
         failure.into_error(self.cluster.topology())
+    }
+}
+
+impl Replicate for WriteCoordinator {
+    fn replicate_stored(
+        self: Arc<Self>,
+        group: &[(RowKey, Delta)],
+        commit: Commit,
+    ) -> BoxFuture<'_, bool> {
+        let start = || {
+            let (call, deltas) = (self.env.new_call(), Deltas::of_group(group, None)?);
+            let RowKey { table, vnode, .. } = deltas.last.row;
+            let table = self.cluster.catalog().find_table(|it| it.id == table).cloned()?;
+            let plan = self.plan(&call, &table, vnode, ConsistencyLevel::LocalQuorum).ok()?;
+            Some(self.replicate(&call, deltas, LocalState::Stored { plan, commit }))
+        };
+        let started = start();
+        Box::pin(async { started?.acknowledged().await.ok() }.map(|it| it.is_some()))
     }
 }
 

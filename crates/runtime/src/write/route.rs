@@ -10,15 +10,13 @@ use meridian_coordinator::dedup::Verdict;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::may_coordinate;
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
-use meridian_service::{
-    Effect, InSession, Outcome, Request, RequestError, Results, SessionOutcome,
-};
-use meridian_types::{ConsistencyLevel, Hlc, NodeId, VnodeId, WriteId};
+use meridian_service::{Effect, Outcome, RequestError, Results};
+use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
 use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::commit::{Committer, Task, row_of};
-use super::order::{LeaderRouter, Offers, SerialOps, refused};
+use super::order::{LeaderRouter, Offers, Receipts, SerialOps, refused, unreplicated};
 use super::plan::{Plan, Step, Strategy};
 use super::scope::{Origin, Scope};
 use crate::cache::L2;
@@ -40,6 +38,7 @@ pub(crate) struct Dispatcher {
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) leaders: Arc<LeaderRouter>,
     pub(crate) offers: Arc<Offers>,
+    pub(crate) receipts: Arc<Receipts>,
     pub(crate) l2: Arc<L2>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) reads: Arc<Reads>,
@@ -208,6 +207,13 @@ impl Dispatcher {
 
     /// Executes a task on the first candidate that accepts it.
     async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
+        if task.strategy.level() == ConsistencyLevel::Quorum
+            && !scope.is_forwarded()
+            && let Some(holder) = Box::pin(self.distant_holder(scope, task)).await?
+        {
+            let repeat = pin_with(|| self.execute_on(scope, task, holder));
+            return repeat.await.map_err(|error| unreplicated(ConsistencyLevel::Quorum, &error));
+        }
         if self.is_submitted(scope, task) {
             return pin_with(|| self.submit(scope, task)).await;
         }
@@ -220,6 +226,23 @@ impl Dispatcher {
             return self.execute_on(scope, task, self.env.id()).await;
         }
         pin_with(|| self.try_candidates(scope, task)).await
+    }
+
+    /// A replica that can complete an earlier attempt, which a local majority may have missed.
+    async fn distant_holder(
+        &self,
+        scope: Scope<'_>,
+        Task { table, vnode, strategy, write_id }: Task<'_>,
+    ) -> Result<Option<NodeId>, RequestError> {
+        let (key, is_led) = match strategy {
+            _ if !strategy.writes() => (None, false),
+            Strategy::Leader { transaction, .. } => (transaction.keys.first(), true),
+            plain => (plain.command().map(|it| &it.key), false),
+        };
+        let Some((key, id)) = key.zip(write_id) else { return Ok(None) };
+        let can_complete = |node| !is_led || self.leaders.can_lead(table, vnode, node);
+        let (call, row) = (scope.budget.left(self.env.now()), row_of(table, vnode, key));
+        self.receipts.distant_holder(&call, (&row, id), strategy.level(), can_complete).await
     }
 
     async fn try_candidates(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
@@ -269,7 +292,7 @@ impl Dispatcher {
             }
             result => return result,
         };
-        let (row, write) = (row_of(task.table, task.vnode, command), OfferedWrite::Id(id));
+        let (row, write) = (row_of(task.table, task.vnode, &command.key), OfferedWrite::Id(id));
         let call = scope.budget.left(self.env.now());
         let asked = Withdrawal { attempt, row, write };
         match self.offers.withdraw(&call, asked, since).await.into_verdict() {
@@ -303,7 +326,7 @@ impl Dispatcher {
             false if task.strategy.writes() => pin_with(|| self.forward(scope, task, node)).await,
             false => pin_with(|| self.forward_read(scope, task, node)).await,
         };
-        if task.table.l2.is_some() && reply.as_ref().is_ok_and(has_written) {
+        if task.table.l2.is_some() && reply.as_ref().is_ok_and(Reply::has_written) {
             Box::pin(self.update_cache(scope.budget, task, node)).await;
         }
         reply
@@ -399,21 +422,12 @@ impl Dispatcher {
             }
             Strategy::Quorum(command) | Strategy::Log(command) | Strategy::Paxos(command) => {
                 let write_id = command.write_id.or(id);
-                let mut request =
-                    Request::from(ValueCommand { write_id, ..ValueCommand::clone(command) });
-                if let Some(tokens) = tokens {
-                    request = Request::InSession(InSession { tokens, request: Box::new(request) });
-                }
-                match self
+                let command = ValueCommand { write_id, ..ValueCommand::clone(command) };
+                let (reply, token) = self
                     .rpc
-                    .forward_attempt(&call, node, level, (request, scope.origin.attempt))
-                    .await?
-                {
-                    Outcome::InSession(SessionOutcome { token, outcome }) => {
-                        (Reply::Value((*outcome).try_into()?), Some(token))
-                    }
-                    outcome => (Reply::Value(outcome.try_into()?), None),
-                }
+                    .forward_command(&call, node, command, tokens, scope.origin.attempt)
+                    .await?;
+                (Reply::Value(reply), token)
             }
         };
         if let Some((session, token)) = scope.session.zip(token) {
@@ -441,14 +455,6 @@ impl Dispatcher {
 fn with_first(mut candidates: Candidates, first: NodeId) -> Candidates {
     candidates.sort_by_key(|node| *node != first);
     candidates
-}
-
-fn has_written(reply: &Reply) -> bool {
-    match reply {
-        Reply::Value(reply) => reply.applied,
-        Reply::Program(outcome) => outcome.stamp != Hlc::ZERO,
-        Reply::Elements(_) | Reply::Page(_) | Reply::Matches(_) => false,
-    }
 }
 
 /// The error of a read whose replica did not answer.

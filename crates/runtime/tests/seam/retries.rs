@@ -316,3 +316,78 @@ fn an_offer_that_arrives_after_its_repeat_gets_no_second_dot() {
         assert_eq!(cluster.stored("a"), vec![1; size.into()]);
     }
 }
+
+/// Two datacenters. A minority of the first has written at QUORUM while the others were down, and is
+/// now down itself.
+fn after_a_write_without_a_local_majority(size: u8, write: impl Fn(&Cluster)) -> Cluster {
+    let dcs = [(DcId(1), "dc", size.into()), (DcId(2), "far", 3)];
+    let mut cluster = Cluster::replicated(&dcs, &[("dc", size), ("far", 3)], SyncPolicy::Always);
+    let nodes = Vec::from_iter((1..=size.into()).map(NodeId));
+    let (minority, majority) = nodes.split_at(nodes.len() / 2);
+    counts::create(&cluster);
+    cluster.world.pass(5_000);
+    *cluster.world.lost.lock() = Some(is_hint);
+    majority.iter().for_each(|node| cluster.stop(*node));
+    cluster.world.pass(6_000);
+    write(&cluster);
+    minority.iter().for_each(|node| cluster.stop(*node));
+    majority.iter().for_each(|node| cluster.start(*node, 1));
+    cluster.world.pass(6_000);
+    cluster
+}
+
+#[test]
+fn a_put_at_quorum_is_recognised_by_a_local_majority_that_missed_it() {
+    let Request::AtomicBatch(batch) = batch() else { unreachable!() };
+    let batch = Request::AtomicBatch(AtomicBatch { consistency: Quorum, ..batch });
+    let put = |key| Request::Put(first(key, Quorum, None));
+    // The batchlog needs a second local node.
+    for (size, key, write) in [(5, "batch", batch), (3, "put", put("put"))] {
+        let cluster = after_a_write_without_a_local_majority(size, |cluster| {
+            assert!(send(cluster, 1, write.clone()));
+            overwrite(cluster, 6, key);
+        });
+        assert!(send(&cluster, 3, write));
+        assert_eq!(cluster.get(3, key, Quorum), ["second"], "{key}");
+        assert!(size > 3 || send(&cluster, 3, put("new")));
+    }
+}
+
+#[test]
+fn an_increment_at_quorum_is_recognised_by_a_local_majority_that_missed_it() {
+    let add = |cluster: &Cluster, node| {
+        let (node, mut command) =
+            (Arc::clone(&cluster.nodes[&NodeId(node)]), increments(&["a"], 1).remove(0));
+        (command.write_id, command.consistency) = (id(), Quorum);
+        cluster.world.run(async move { node.transact(context(), command).await }).unwrap();
+    };
+    let cluster = after_a_write_without_a_local_majority(3, |cluster| add(cluster, 1));
+    add(&cluster, 2);
+    cluster.world.pass(1_000);
+    assert_eq!(number(&cluster, 4, "a"), 1);
+}
+
+#[test]
+fn a_local_minority_refuses_an_id_that_the_majority_may_have_kept_to_itself() {
+    let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 3)];
+    let mut cluster = Cluster::replicated(&dcs, &[("dc", 3), ("far", 3)], SyncPolicy::Always);
+    cluster.world.pass(20_000);
+    let made_now = |cluster: &Cluster, key| {
+        let (mut write, made) = (first(key, Quorum, None), cluster.world.wall().0);
+        write.item.write_id =
+            Some(WriteId::from_bytes((u128::from(made) << 80 | 7 << 76).to_be_bytes()));
+        Request::Put(write)
+    };
+    cluster.world.island.lock().extend([2, 3].map(NodeId));
+    let write = made_now(&cluster, "a");
+    cluster.world.run(cluster.call(2, write.clone())).unwrap_err();
+    [2, 3].into_iter().for_each(|node| cluster.stop(NodeId(node)));
+    cluster.world.island.lock().clear();
+    cluster.world.pass(6_000);
+    cluster.world.run(cluster.call(1, write.clone())).unwrap_err();
+    assert!(send(&cluster, 1, made_now(&cluster, "young")));
+    [2, 3].into_iter().for_each(|node| cluster.start(NodeId(node), 1));
+    cluster.world.pass(20_000);
+    assert!(send(&cluster, 1, write));
+    assert_eq!(cluster.stored("a"), [1; 6]);
+}

@@ -2,7 +2,10 @@
 
 use futures::future::join_all;
 use meridian_register::RegisterRequest;
+use meridian_repair::message::RepairRequest;
+use meridian_service::Delete;
 use meridian_topology::plan::{Edit, Knowledge};
+use meridian_types::WriteId;
 use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 
@@ -153,4 +156,40 @@ fn registers_are_linearizable_while_they_move() {
         swaps += history.swaps();
     }
     assert!(swaps > 30, "only {swaps} swaps");
+}
+
+#[test]
+fn a_retry_is_recognised_after_its_busy_register_has_moved() {
+    let mut cluster = Cluster::of(5);
+    cluster.world.pass(5_000);
+    cluster.change(1, 1, &[4, 5].map(|it| Edit::Leave(NodeId(it))), &Knowledge::default());
+    cluster.settle(1);
+    cluster.world.pass(20_000);
+    let level = ConsistencyLevel::Serial;
+    let (table, key, write_id) = (cities(), "a".into(), Some(WriteId::from_bytes([7; 16])));
+    let delete =
+        Delete { table, key, context: None, write_id, consistency: level, report_existed: true };
+    cluster.put(1, "a", "before", level);
+    cluster.ask(1, Request::Delete(Delete { write_id: None, ..delete.clone() })).unwrap();
+    let join = |node| Edit::Join(cluster.topology.node(NodeId(node)).unwrap().clone());
+    let edits = [join(4), join(5), Edit::Leave(NodeId(1)), Edit::Leave(NodeId(2))];
+    cluster.change(3, 2, &edits, &Knowledge::default());
+    // The next owners copy the rows and receipts, and then cannot take over.
+    *cluster.world.lost.lock() =
+        Some(|body| matches!(body, PeerBody::Register(RegisterRequest::Chain { .. })));
+    cluster.world.pass(20_000);
+    // It finds nothing, so no delta takes its ID to them.
+    cluster.ask(3, Request::Delete(delete.clone())).unwrap();
+    (0..1_100).for_each(|_| cluster.put(3, "a", "later", level));
+    assert!(!cluster.owners(3).1, "the vnodes still move");
+    // They then take over, but do not pull again.
+    *cluster.world.lost.lock() = Some(
+        |body| matches!(body, PeerBody::Repair(it) if !matches!(it, RepairRequest::Receipts(_))),
+    );
+    cluster.settle(3);
+    cluster.put(4, "a", "later", level);
+    cluster.stop(NodeId(3));
+    cluster.world.pass(6_000);
+    cluster.ask(4, Request::Delete(delete)).unwrap();
+    assert_eq!(cluster.get(4, "a", level), ["later"]);
 }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use meridian_command::items::{Presence, Range, Read, Write, WriteAction};
 use meridian_command::steps::{Step, StepAction};
-use meridian_command::{Lifetime, Program};
-use meridian_service::{Condition, Expiry};
+use meridian_command::{Action, KeyCommand, Lifetime, Program, ValueCommand};
+use meridian_service::{Condition, Expiry, Get, InSession, Put, PutItem, Request, Touch};
 use meridian_types::varint::{Reader, put_bytes};
 use meridian_types::{DcId, Millis};
 use prost::Message;
@@ -45,8 +45,8 @@ const STEPS: u32 = 1;
 /// The transaction has the table, the level and the write ID, so the requests leave them out.
 pub(crate) fn encode(program: &Program) -> WireProgram {
     let (name, request) = match program {
-        Program::Requests(requests) => {
-            let requests = requests.iter().cloned().map(Into::into).collect();
+        Program::Keys(commands) => {
+            let requests = commands.iter().cloned().map(|it| key_request(it).into()).collect();
             return WireProgram::Requests(Requests { requests });
         }
         Program::Commands(commands) => return WireProgram::Commands(commands.clone()),
@@ -91,6 +91,39 @@ pub(crate) fn encode(program: &Program) -> WireProgram {
         Program::ReclaimShares(key) => (RECLAIM, key.to_vec()),
     };
     WireProgram::Commands([MARK, name.as_bytes(), &[0], &request].concat().into())
+}
+
+/// The form in which a command of a program travels.
+#[must_use]
+pub fn key_request(command: KeyCommand) -> Request {
+    match command {
+        KeyCommand::Value(command) => forwarded(command, None),
+        KeyCommand::Change(change) => Request::Change(change),
+        KeyCommand::Read(read) => Request::ReadKey(read),
+        KeyCommand::Gets(gets) => Request::MultiGet(gets),
+        KeyCommand::Puts(puts) => Request::Batch(puts),
+    }
+}
+
+/// The form in which a command travels to another node, with the tokens of its session.
+#[must_use]
+pub fn forwarded(command: ValueCommand, session: Option<Vec<Bytes>>) -> Request {
+    let ValueCommand { table, key, level: consistency, condition, with_context, .. } = command;
+    let put = |table, key, value, expiry| {
+        let (context, write_id) = (command.context, command.write_id);
+        let item = PutItem { key, value, expiry, context, write_id };
+        Request::Put(Put { table, item, condition, consistency, with_context })
+    };
+    let request = match command.action {
+        Action::Get => Request::Get(Get { table, key, consistency, with_context }),
+        Action::Touch(expiry) => Request::Touch(Touch { table, key, expiry, consistency }),
+        Action::Put { value, expiry } => put(table, key, Some(value), expiry),
+        Action::Delete { .. } => put(table, key, None, Expiry::Never),
+    };
+    match session {
+        Some(tokens) => Request::InSession(InSession { tokens, request: Box::new(request) }),
+        None => request,
+    }
 }
 
 /// The program that the `commands` of a transaction stand for.

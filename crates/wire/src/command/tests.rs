@@ -111,7 +111,7 @@ fn an_item_and_a_key_agree_on_expiries_and_conditions() {
         let item = Some(v1::Write { key: KEY, value: Some(KEY), expiry, ..Default::default() });
         let key = v1::PutRequest { table: "a.b".into(), item, condition, ..Default::default() };
         let of_key: Result<_, RequestError> = key.into_request(&defaults).map(|it| {
-            let meridian_service::Request::Put(put) = it else { panic!("{it:?}") };
+            let Request::Put(put) = it else { panic!("{it:?}") };
             (put.item.expiry, put.condition)
         });
         assert_eq!(of_item, of_key);

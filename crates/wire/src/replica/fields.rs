@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::leadership::{
     Ballot, ForwardedTransaction, GroupWrite, Groups, PendingGroup, Probe, ProbeReply, Promise,
     Proposal, Standing, Submission, Term, VnodeVote,
@@ -194,11 +194,21 @@ impl Field for Transaction {
     }
 }
 
+impl Field for KeyCommand {
+    fn put(&self, out: &mut Vec<u8>) -> Option<()> {
+        command::key_request(self.clone()).put(out)
+    }
+
+    fn get(from: &mut Source<'_>) -> Option<Self> {
+        from.get::<Request>()?.try_into().ok()
+    }
+}
+
 impl Field for Program {
     fn put(&self, out: &mut Vec<u8>) -> Option<()> {
-        if let Self::Requests(requests) = self {
+        if let Self::Keys(commands) = self {
             out.push(0);
-            return requests.put(out);
+            return commands.put(out);
         }
         // Spares a large program from being encoded twice.
         (self.bytes() <= MAX_PACKED_BYTES).then_some(())?;
@@ -209,7 +219,7 @@ impl Field for Program {
 
     fn get(from: &mut Source<'_>) -> Option<Self> {
         match from.get::<u8>()? {
-            0 => from.get().map(Self::Requests),
+            0 => from.get().map(Self::Keys),
             1 => command::decode_commands(from.get()?).ok(),
             _ => None,
         }

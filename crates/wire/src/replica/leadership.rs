@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply};
 use meridian_crdt::LiveEntry;
 use meridian_service::{KeyVersion, Outcome, Request, RequestError, Results, TransactionOutcome};
@@ -163,8 +163,12 @@ impl TryFrom<v1::Transaction> for Transaction {
                 })?)
             }
             WireProgram::Requests(list) => {
-                let requests = list.requests.into_iter().map(Request::try_from);
-                Program::Requests(requests.collect::<Result<_, _>>()?)
+                let commands = list.requests.into_iter().map(|request| {
+                    KeyCommand::try_from(Request::try_from(request)?).map_err(|why| {
+                        WireFault::Invalid { field: "program", why: why.to_string() }
+                    })
+                });
+                Program::Keys(commands.collect::<Result<_, _>>()?)
             }
         };
         let mut transaction = Self::new(table, sent.keys, program, level(sent.consistency)?);
@@ -266,7 +270,8 @@ mod tests {
     fn transactions_and_their_results_round_trip() {
         let (table, consistency): (TableName, _) = ("a.b".parse().unwrap(), ConsistencyLevel::Two);
         let get = Get { table: table.clone(), key: KEY, consistency, with_context: false };
-        for program in [Program::Commands(KEY), Program::Requests(vec![Request::Get(get)])] {
+        let get = Request::Get(get).try_into().unwrap();
+        for program in [Program::Commands(KEY), Program::Keys(vec![get])] {
             let mut transaction = Transaction::new(table.clone(), vec![KEY], program, consistency);
             transaction.write_id = Some(WriteId::from_bytes([7; 16]));
             transaction.watched = vec![(KEY, KeyVersion(u128::MAX - 1))];

@@ -11,6 +11,7 @@ use meridian_service::{
     StreamRows, StreamWriter, TransactionOutcome,
 };
 use meridian_types::Hlc;
+use meridian_wire::command::key_request;
 use meridian_wire::v1;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
@@ -112,7 +113,7 @@ pub(super) fn decode_reply(mut answer: Bytes) -> Option<(Reply, bool)> {
 /// One step of a command on keys of several slots.
 pub(super) fn of_access(table: &TableName, access: Access) -> Result<Call, RequestError> {
     let program = match access {
-        Access::Request(request) => Program::Requests(vec![request]),
+        Access::Request(request) => Program::Keys(vec![request.try_into()?]),
         Access::List(command) => Program::List(command),
         Access::Bounded(..) => return Err(malformed()),
         Access::Label(key, events) => return Ok(vec!["e".into(), key, events]),
@@ -143,7 +144,7 @@ pub(crate) fn decode_access(tag: &[u8], words: &[Bytes]) -> Option<Access> {
                 .ok()?
                 .program
             {
-                Program::Requests(mut requests) => requests.pop().map(Access::Request),
+                Program::Keys(mut commands) => commands.pop().map(key_request).map(Access::Request),
                 Program::List(command) => Some(Access::List(command)),
                 _ => None,
             };

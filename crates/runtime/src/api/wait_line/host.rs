@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use meridian_command::Transaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::pool::Holder;
 use meridian_service::{KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError};
@@ -225,9 +226,8 @@ impl WaitLineHost {
     }
 
     fn length(&self, table: &TableRef, line: &LineId) -> Counted {
-        let length = ListCommand::new(line.key.clone(), ListOperation::Length)
-            .into_transaction(line.table.clone(), ConsistencyLevel::LocalOne)
-            .into();
+        let length = ListCommand::new(line.key.clone(), ListOperation::Length);
+        let length = Transaction::on_list(line.table.clone(), length, ConsistencyLevel::LocalOne);
         let counted = self
             .evaluator
             .evaluate((table, self.store.vnode_of(&line.key)), &length, None, false)

@@ -5,15 +5,17 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
+use meridian_command::{ValueCommand, ValueReply};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_service::{
     CallContext, Effect, MergeFailure, Outcome, PartialContext, Request, RequestError,
-    TransactionOutcome,
+    SessionOutcome, TransactionOutcome,
 };
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, NodeId};
+use meridian_wire::command::forwarded;
 use meridian_wire::replica::{PeerBody, annex};
 
 use super::exchange::RpcError;
@@ -97,22 +99,40 @@ impl Rpc {
         node: NodeId,
         request: Request,
     ) -> Result<Outcome, RequestError> {
-        self.forward_attempt(context, node, ConsistencyLevel::One, (request, None)).await
+        let request = ReplicaRequest::Coordinate(request);
+        self.coordinate_on(context, node, ConsistencyLevel::One, request).await
     }
 
-    /// Forwards a request to a replica of its key. With an attempt, the replica offers the write
-    /// before it stores it.
-    pub(crate) async fn forward_attempt(
+    /// Forwards a command to a replica of its key, and returns its session's new token too. With an
+    /// attempt, the replica offers the write before it stores it.
+    pub(crate) async fn forward_command(
         &self,
         context: &CallContext,
         node: NodeId,
-        level: ConsistencyLevel,
-        (request, attempt): (Request, Option<&WriteAttempt>),
-    ) -> Result<Outcome, RequestError> {
+        command: ValueCommand,
+        session: Option<Vec<Bytes>>,
+        attempt: Option<&WriteAttempt>,
+    ) -> Result<(ValueReply, Option<Bytes>), RequestError> {
+        let (level, request) = (command.level, forwarded(command, session));
         let request = match attempt {
             Some(attempt) => ReplicaRequest::Attempt(Box::new((request, attempt.clone()))),
             None => ReplicaRequest::Coordinate(request),
         };
+        Ok(match self.coordinate_on(context, node, level, request).await? {
+            Outcome::InSession(SessionOutcome { token, outcome }) => {
+                ((*outcome).try_into()?, Some(token))
+            }
+            outcome => (outcome.try_into()?, None),
+        })
+    }
+
+    async fn coordinate_on(
+        &self,
+        context: &CallContext,
+        node: NodeId,
+        level: ConsistencyLevel,
+        request: ReplicaRequest,
+    ) -> Result<Outcome, RequestError> {
         match self.forward_request(context, node, level, request).await? {
             ReplicaReply::Coordinated(result) => {
                 result.inspect_err(|it| self.note_refusal(node, it))

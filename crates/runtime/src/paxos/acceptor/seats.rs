@@ -107,7 +107,11 @@ impl Acceptor {
             let (_, reply) = self.unless_silent(source, page).await;
             let Some(RegisterReply::Pulled { membership, registers }) = reply else { return None };
             status.get_or_insert(membership);
-            let Some(KeptRegister { table, key, .. }) = registers.last() else { return status };
+            let Some(KeptRegister { table, key, .. }) = registers.last() else {
+                // The source votes no more, and has the receipts of the IDs that its registers dropped.
+                let copy = self.anti_entropy.copy_receipts_of(source, keyspace, vnode);
+                return copy.await.ok().and(status);
+            };
             after = Some((*table, key.clone()));
             if source == self.env.id() {
                 continue;

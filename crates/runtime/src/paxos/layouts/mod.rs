@@ -31,38 +31,17 @@ const MAX_BYTES: usize = 8 << 20;
 
 /// Decides this datacenter's layouts and spreads the decrees of all datacenters.
 pub(crate) struct LayoutChain {
-    env: Arc<Env>,
-    registers: Arc<Registers>,
-    cluster: Arc<ClusterView>,
-    catalog_sync: Arc<CatalogSync>,
-    learner: Arc<LayoutLearner>,
-    acceptor: Arc<Acceptor>,
-    proposer: Arc<Proposer>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) registers: Arc<Registers>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) catalog_sync: Arc<CatalogSync>,
+    pub(crate) learner: Arc<LayoutLearner>,
+    pub(crate) acceptor: Arc<Acceptor>,
+    pub(crate) proposer: Arc<Proposer>,
     /// Held while this node replaces a lost majority of acceptors.
-    recovering: tokio::sync::Mutex<()>,
+    pub(crate) recovering: tokio::sync::Mutex<()>,
 }
 
-impl LayoutChain {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        registers: Arc<Registers>,
-        cluster: Arc<ClusterView>,
-        catalog_sync: Arc<CatalogSync>,
-        learner: Arc<LayoutLearner>,
-        acceptor: Arc<Acceptor>,
-        proposer: Arc<Proposer>,
-    ) -> Self {
-        Self {
-            recovering: tokio::sync::Mutex::default(),
-            env,
-            registers,
-            cluster,
-            catalog_sync,
-            learner,
-            acceptor,
-            proposer,
-        }
-    }
-}
+impl LayoutChain {}
 
 spawner!(LayoutChain);

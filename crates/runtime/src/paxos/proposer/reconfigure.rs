@@ -40,6 +40,15 @@ impl Proposer {
         }
     }
 
+    /// Whether this node has joined the group that a key's acceptors form.
+    pub(crate) fn is_seated(&self, SerialKey { row, scope, acceptors, .. }: &SerialKey) -> bool {
+        let of = RegisterGroup { keyspace: row.keyspace, vnode: row.vnode, scope: *scope };
+        self.acceptor.part_in(of).is_ok_and(|Membership { founding, seat, .. }| {
+            founding
+                .is_some_and(|it| it.acceptors.is_of(acceptors) && seat.epoch() >= Some(it.epoch))
+        })
+    }
+
     /// Ensures that the vnode's current replicas form its group, bootstrapping it if necessary.
     /// Returns the group's epoch.
     pub(crate) async fn settle_registers(

@@ -71,6 +71,20 @@ impl AntiEntropy {
         Ok(())
     }
 
+    /// Copies the receipts of one vnode without its rows, once every node can send them.
+    pub(crate) async fn copy_receipts_of(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Result<(), PullError> {
+        if peer == self.env.id() || !self.cluster.all_speak(PROTOCOL_WITHOUT_RECEIPTS + 1) {
+            return Ok(());
+        }
+        let pulled = BTreeMap::from([(vnode, VnodeClock::default())]);
+        self.copy_receipts(ReceiptCopy { peer, keyspace, pulled, class: Class::Foreground }).await
+    }
+
     /// A replica vouches for the writes that its own datacenter has acknowledged, so what a distant
     /// peer lacks is no reason to refuse any.
     async fn note_loss(self: &Arc<Self>, peer: NodeId, at: Millis) -> Result<(), PullError> {

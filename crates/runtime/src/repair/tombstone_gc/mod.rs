@@ -20,12 +20,12 @@ use tokio::sync::oneshot;
 pub(crate) use self::backlog::GcBacklog;
 pub(crate) use self::stability::ask_stability;
 pub(crate) use self::tending::DueIndexUpkeep;
+pub(crate) use self::typed::Replicate;
 use super::PendingFloor;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Spawner, millis, spawner};
 use crate::load::Load;
 use crate::net::Rpc;
-use crate::replica::Replica;
 
 /// How long a replica may take to send its stability report.
 const TELL_TIMEOUT_MS: u64 = 10_000;
@@ -45,14 +45,13 @@ pub(crate) struct TombstoneGc {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) load: Arc<Load>,
-    pub(crate) replica: Arc<Replica>,
     pub(crate) floor: Arc<PendingFloor>,
     pub(crate) backlog: Arc<GcBacklog>,
 }
 
 impl TombstoneGc {
     /// Runs for as long as the node does.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, writes: Arc<dyn Replicate>) {
         let settings = self.env.options().forgetting;
         if !settings.enabled {
             return;
@@ -66,8 +65,18 @@ impl TombstoneGc {
         };
         let machine = Forgetting::new(options, self.env.now());
         let (others, parted, sweeps, floors, pending_since, at, written) = Default::default();
-        let mut round =
-            Round { gc: self, machine, others, parted, sweeps, floors, pending_since, at, written };
+        let mut round = Round {
+            gc: self,
+            writes,
+            machine,
+            others,
+            parted,
+            sweeps,
+            floors,
+            pending_since,
+            at,
+            written,
+        };
         let mut alarm = Alarm::new(Arc::clone(round.gc.env.host()));
         loop {
             alarm.until(round.machine.next_wakeup()).await;
@@ -81,6 +90,7 @@ spawner!(TombstoneGc);
 /// The collection machine and the state of its round.
 struct Round {
     gc: Arc<TombstoneGc>,
+    writes: Arc<dyn Replicate>,
     machine: Forgetting,
     /// The other replicas of the vnodes in this round.
     others: BTreeMap<VnodeName, Vec<NodeId>>,
@@ -276,7 +286,7 @@ impl Round {
         let done = receiver.await.ok()?;
         drop(brake);
         let done = done.inspect_err(|error| self.gc.health.note_background_error(error)).ok()?;
-        self.gc.replicate(self.others.get(&name)?, &done.written, &done.commit).await;
+        typed::replicate(&self.writes, &done).await;
         Some(done)
     }
 }

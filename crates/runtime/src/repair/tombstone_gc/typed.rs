@@ -1,19 +1,17 @@
 //! The messages with which collection frees the space of typed keys.
 
-use futures::future::join_all;
-use meridian_coordinator::leadership::GroupWrite;
-use meridian_coordinator::message::{ReplicaRequest, WriteDelta};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 use meridian_crdt::{Delta, Evidence};
 use meridian_node::forgetting::VnodeName;
 use meridian_node::limits::FORGETTING_ROUND;
 use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
-use meridian_store::Commit;
-use meridian_transport::Class;
+use meridian_store::{Commit, Reclaimed};
 use meridian_types::{KeyspaceId, NodeId, RowKey, VnodeId};
-use meridian_wire::replica::PeerBody;
 
+use super::TombstoneGc;
 use super::stability::ask_evidence;
-use super::{TELL_TIMEOUT_MS, TombstoneGc};
 
 /// The most rewrites in one message.
 const GROUP_ROWS: usize = 250;
@@ -54,49 +52,28 @@ impl TombstoneGc {
         let request = RepairRequest::Sweeps { keyspace, vnodes: vnodes.to_vec() };
         ask_evidence(&self.rpc, peer, request).await.map(|told| told.vnodes).unwrap_or_default()
     }
+}
 
-    /// Sends rewrites to the other replicas once, so that commands do not have to pull them.
-    /// Anti-entropy delivers what does not arrive.
-    pub(super) async fn replicate(
-        &self,
-        others: &[NodeId],
-        written: &[(RowKey, Delta)],
-        commit: &Commit,
-    ) {
-        if others.is_empty() || written.is_empty() || self.replica.committed(commit).await.is_err()
-        {
+/// The write pipeline, which is above repair.
+pub(crate) trait Replicate: Send + Sync {
+    /// Replicates a group that this replica has stored. Returns whether enough replicas have it.
+    fn replicate_stored(
+        self: Arc<Self>,
+        group: &[(RowKey, Delta)],
+        commit: Commit,
+    ) -> BoxFuture<'_, bool>;
+}
+
+/// Sends rewrites to the other replicas, so that commands do not have to pull them.
+pub(super) async fn replicate(writes: &Arc<dyn Replicate>, done: &Reclaimed) {
+    let is_small = |(row, delta): &&(RowKey, Delta)| {
+        row.key.len() + delta.entry.value.as_ref().map_or(0, |value| value.len()) <= ROW_BYTES
+    };
+    let small = Vec::from_iter(done.written.iter().filter(is_small).cloned());
+    let tables = small.chunk_by(|(one, _), (other, _)| one.table == other.table);
+    for group in Vec::from_iter(tables.flat_map(|rows| rows.chunks(GROUP_ROWS))) {
+        if !Arc::clone(writes).replicate_stored(group, done.commit).await {
             return;
         }
-        let tables = written.chunk_by(|(one, _), (other, _)| one.table == other.table);
-        let groups: Vec<_> = tables.flat_map(|rows| rows.chunks(GROUP_ROWS)).collect();
-        for rows in groups {
-            let send = |peer: &NodeId| {
-                let body = PeerBody::Request(self.group_for(*peer, rows)?);
-                Some(self.rpc.ask(*peer, Class::Background, None, body, TELL_TIMEOUT_MS))
-            };
-            let sends: Vec<_> = others.iter().filter_map(send).collect();
-            if join_all(sends).await.iter().any(Result::is_err) {
-                return;
-            }
-        }
-    }
-
-    fn group_for(&self, peer: NodeId, rows: &[(RowKey, Delta)]) -> Option<ReplicaRequest> {
-        let mut small = rows.iter().filter(|(row, delta)| {
-            row.key.len() + delta.entry.value.as_ref().map_or(0, |value| value.len()) <= ROW_BYTES
-        });
-        let (row, delta) = small.next_back()?.clone();
-        let last = WriteDelta {
-            epoch: self.cluster.epoch_for(row.keyspace, row.vnode, peer),
-            row,
-            delta,
-            write_id: None,
-            forward_to: Vec::new(),
-            reply_to: self.env.id(),
-            // Like a hint, the write counts towards no quorum.
-            hinted: true,
-        };
-        let earlier = small.map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
-        Some(ReplicaRequest::WriteGroup(Box::new(GroupWrite { last, earlier })))
     }
 }

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_command::items::Write;
 use meridian_command::steps::{Step, StepAction};
+use meridian_command::{KeyCommand, ValueCommand};
+use meridian_evaluator::{Evaluation, Snapshot};
 use meridian_service::bounded::BoundedOperation;
-use meridian_service::{Put, Request, RequestError, Slot};
+use meridian_service::{RequestError, Slot};
 use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::v1::BatchPartReply;
 use prost::Message;
@@ -21,7 +23,7 @@ pub(super) fn run(
     items: &ItemPrograms,
     table: &TableName,
     steps: &[Step],
-    slot: &mut dyn Slot,
+    slot: &mut Evaluation<'_, impl Snapshot>,
 ) -> Result<Bytes, RequestError> {
     let mut reply = BatchPartReply { is_new: true, ..BatchPartReply::default() };
     let mut partitions: BTreeMap<&Bytes, (Vec<u32>, Vec<Write>)> = BTreeMap::new();
@@ -40,14 +42,8 @@ pub(super) fn run(
             _ => {
                 let (table, item) = (table.clone(), step.key_write(slot.time())?);
                 // The slot ignores the level.
-                let consistency = ConsistencyLevel::One;
-                slot.run(Request::Put(Put {
-                    table,
-                    item,
-                    condition: None,
-                    consistency,
-                    with_context: false,
-                }))?;
+                let write = ValueCommand::from_item(table, item, ConsistencyLevel::One);
+                slot.run_command(&KeyCommand::Value(write))?;
             }
         }
     }

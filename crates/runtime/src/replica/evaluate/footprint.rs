@@ -3,11 +3,9 @@
 use bytes::Bytes;
 use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::SlotHold;
-use meridian_service::Request;
 use meridian_types::{Partitioner, TableId, Token};
 
 use super::interpreters::Interpreters;
-use super::wanted::key_of;
 
 /// The keys that a transaction declares or watches.
 pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
@@ -35,7 +33,7 @@ impl Footprint {
         tokens.dedup();
         let is_declared = |key: &Bytes| tokens.binary_search(&partitioner.token(key)).is_ok();
         let declares_all = match &transaction.program {
-            Program::Requests(requests) => requests.iter().all(|it| uses_only(it, is_declared)),
+            Program::Keys(commands) => commands.iter().all(|it| it.uses_only(is_declared)),
             Program::List(command) => command.keys().all(is_declared),
             Program::Commands(commands) => interpreters.declares_all_keys(commands),
             Program::Merged(_)
@@ -58,13 +56,5 @@ impl Footprint {
     /// The slot of a token.
     pub(super) fn slot_of(&self, token: Token) -> u128 {
         SlotHold::slot_of(self.partitioner, token)
-    }
-}
-
-fn uses_only(request: &Request, is_declared: impl Fn(&Bytes) -> bool) -> bool {
-    match request {
-        Request::MultiGet(it) => it.keys.iter().all(is_declared),
-        Request::Batch(it) => it.items.iter().all(|item| is_declared(&item.key)),
-        _ => key_of(request).is_some_and(is_declared),
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use meridian_command::Program;
+use meridian_command::{KeyCommand, Program};
 use meridian_evaluator::{Evaluation, Snapshot, Stop};
 use meridian_service::bounded::BoundedOperation;
-use meridian_service::{Interpreter, Request, RequestError, Results, Slot};
+use meridian_service::{Interpreter, RequestError, Results, Slot};
 use meridian_types::TableName;
 
 use super::items::{ItemBatch, ItemPrograms};
@@ -38,11 +38,12 @@ impl Interpreters {
         self.listener.load().as_ref().is_some_and(|it| it.declares_all_keys(commands))
     }
 
-    /// The requests that these inputs of the listener are likely to make.
-    pub(super) fn foresee(&self, table: &TableName, inputs: &[Bytes]) -> Vec<Request> {
+    /// The commands that these inputs of the listener are likely to make.
+    pub(super) fn foresee(&self, table: &TableName, inputs: &[Bytes]) -> Vec<KeyCommand> {
         let listener = self.listener.load();
         let Some(listener) = listener.as_ref() else { return Vec::new() };
-        inputs.iter().flat_map(|input| listener.foresee(table, input)).collect()
+        let requests = inputs.iter().flat_map(|input| listener.foresee(table, input));
+        requests.filter_map(|request| request.try_into().ok()).collect()
     }
 
     /// After an error, the evaluation must be dropped.
@@ -62,7 +63,7 @@ impl Interpreters {
                 on_counter(key, BoundedOperation::Give { to, needed })
             }
             Program::ReclaimShares(key) => on_counter(key, BoundedOperation::Reclaim),
-            Program::Requests(requests) => evaluation.run_requests(requests),
+            Program::Keys(commands) => evaluation.run_keys(commands),
             Program::List(command) => evaluation.run_list(command),
             Program::Commands(input) => {
                 evaluation.run_on_slot(|table, slot| self.run_listener(table, input, slot))

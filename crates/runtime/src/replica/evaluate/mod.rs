@@ -298,8 +298,8 @@ impl Evaluator {
         let is_unchanged = is_unchanged(snapshot, settings, transaction)?;
         if is_unchanged
             && !transaction.with_versions
-            && let Some(requests) = transaction.program.requests()
-            && let Some((results, writes)) = write_one_row(snapshot, &settings, requests)
+            && let Some(commands) = transaction.program.key_commands()
+            && let Some((results, writes)) = write_one_row(snapshot, &settings, commands)
         {
             return Ok(Uncommitted {
                 results: Some(results),

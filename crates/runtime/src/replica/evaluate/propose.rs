@@ -61,8 +61,8 @@ impl Evaluator {
             return Ok((vec![(None, 0)], Vec::new()));
         }
         if others.is_empty()
-            && let Some(requests) = first.program.requests()
-            && let Some((results, writes)) = write_one_row(snapshot, &settings, requests)
+            && let Some(commands) = first.program.key_commands()
+            && let Some((results, writes)) = write_one_row(snapshot, &settings, commands)
         {
             return Ok((vec![(Some(results), 1)], writes_of(writes)));
         }

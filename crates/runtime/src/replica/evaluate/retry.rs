@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use meridian_command::items::WriteAction;
 use meridian_command::steps::StepAction;
-use meridian_command::{Program, Transaction};
+use meridian_command::{Action, KeyCommand, Program, Transaction};
 use meridian_crdt::typed::{Element, Subkey};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_evaluator::{Evaluation, Settings, Snapshot, Stop, replay, saved_results};
 use meridian_service::{
-    Condition, ListCommand, ListOperation, Outcome, Request, RequestError, Results,
-    TransactionOutcome,
+    Condition, ListCommand, ListOperation, Outcome, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::{KnownWrite, SavedReply};
 use meridian_types::{ConsistencyLevel, Hlc, Mutation, RowKey, RowName, WriteId, broken};
@@ -59,21 +58,21 @@ pub(super) fn is_final(transaction: &Transaction, results: Option<&Results>) -> 
     if transaction.read_only {
         return false;
     }
-    let is_done = |pair: (&Request, &Outcome)| match pair {
-        (Request::Delete(_) | Request::Touch(_), _) => true,
-        // A delete that reports whether the key existed runs as a conditional one.
-        (Request::Put(put), _) => match put.condition {
-            Some(condition) => condition == Condition::Present && put.item.value.is_none(),
-            None => true,
+    let is_done = |pair: (&KeyCommand, &Outcome)| match pair {
+        (KeyCommand::Value(it), _) => match (&it.action, it.condition) {
+            (action, None) => action.writes(),
+            // A delete that reports whether the key existed runs as a conditional one.
+            (Action::Delete { .. }, Some(Condition::Present)) => true,
+            _ => false,
         },
-        (Request::Change(change), Outcome::Changed(done)) => {
+        (KeyCommand::Change(change), Outcome::Changed(done)) => {
             change.pop.is_none() && done.applied && done.steps.iter().all(|step| step.applied)
         }
         _ => false,
     };
     match (&transaction.program, results) {
-        (Program::Requests(requests), Some(Results::Outcomes(outcomes))) => {
-            !requests.is_empty() && requests.iter().zip(outcomes).all(is_done)
+        (Program::Keys(commands), Some(Results::Outcomes(outcomes))) => {
+            !commands.is_empty() && commands.iter().zip(outcomes).all(is_done)
         }
         (Program::List(list), Some(_)) => {
             matches!(list.operation, ListOperation::Remove { .. } | ListOperation::Trim { .. })
@@ -125,7 +124,7 @@ pub(super) fn earlier_attempt(
     };
     let saved = known.as_ref().and_then(earlier_reply);
     let replayed = || {
-        let results = replay(transaction.program.requests()?, &group)
+        let results = replay(transaction.program.key_commands()?, &group)
             .filter(|_| !transaction.with_versions)?;
         let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
         Some(TransactionOutcome { results: Some(results), stamp, ..TransactionOutcome::default() })

@@ -1,13 +1,11 @@
 //! Evaluates a part of a transaction across slots without storing its deltas.
 
 use bytes::Bytes;
-use meridian_command::{Program, Transaction};
+use meridian_command::{Action, KeyCommand, Transaction, ValueCommand};
 use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, Entry, Row};
 use meridian_evaluator::{Evaluation, Stop, new_deadline};
-use meridian_service::{
-    Outcome, PutItem, PutOutcome, Request, RequestError, Results, TransactionOutcome,
-};
+use meridian_service::{Outcome, PutOutcome, RequestError, Results, TransactionOutcome};
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
 use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};
 
@@ -79,7 +77,7 @@ impl Evaluator {
         let refused = |it: StoreError| self.replica.request_error(&it, transaction.consistency);
         let (item, is_watched) = (put_of(transaction), !transaction.watched.is_empty());
         let adds_sibling = item.is_some_and(|it| it.context.is_some());
-        let value = item.and_then(|it| it.value.as_ref());
+        let value = item.and_then(ValueCommand::value);
         let earlier =
             transaction.write_id.and_then(|id| self.store.earlier_write(&row, (id, value), now));
         let (is_new, is_plain_delete) = (earlier.is_none(), item.is_none() && !is_watched);
@@ -120,7 +118,10 @@ impl Evaluator {
             Reserved::Written { delta, .. } => (delta, true),
             Reserved::Dot { dot, context, not_below } => {
                 let default = table.def.options.default_end(now);
-                let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
+                let expires = item.and_then(|it| match it.action {
+                    Action::Put { expiry, .. } => new_deadline(expiry, default)?,
+                    _ => None,
+                });
                 let value = value.cloned();
                 let stamp = match follows_version {
                     _ if found_nothing => Hlc::ZERO,
@@ -153,11 +154,10 @@ fn check_few_siblings(row: &Row) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// What a transaction of one request writes, unless it deletes.
-fn put_of(transaction: &Transaction) -> Option<&PutItem> {
-    let Program::Requests(requests) = &transaction.program else { return None };
-    let Request::Put(put) = requests.first()? else { return None };
-    put.item.value.is_some().then_some(&put.item)
+/// What a transaction of one command writes, unless it deletes.
+fn put_of(transaction: &Transaction) -> Option<&ValueCommand> {
+    let KeyCommand::Value(put) = transaction.program.key_commands()?.first()? else { return None };
+    put.value().map(|_| put)
 }
 
 fn nothing_deleted() -> PutOutcome {

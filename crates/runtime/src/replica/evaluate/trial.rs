@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::leadership::ProbeReply;
 use meridian_crdt::typed::Kind;
 use meridian_crdt::{LiveEntry, Row};
 use meridian_evaluator::{Evaluation, Preparation, Stop};
-use meridian_service::Request;
 use meridian_store::{SlotKey, SlotTransaction};
 use meridian_types::TableId;
 
@@ -51,8 +50,8 @@ pub(crate) fn trial_of(
     transaction: &Transaction,
 ) -> Option<(TableId, Arc<Transaction>)> {
     let program = match &transaction.program {
-        _ if !table.is_typed() => Program::Requests(Vec::new()),
-        Program::Requests(requests) if requests.iter().all(is_blind_put) => return None,
+        _ if !table.is_typed() => Program::Keys(Vec::new()),
+        Program::Keys(commands) if commands.iter().all(is_blind_put) => return None,
         program => program.clone(),
     };
     let (name, keys) = (transaction.table.clone(), transaction.keys.clone());
@@ -61,8 +60,8 @@ pub(crate) fn trial_of(
     Some((table.def.id, Arc::new(trial)))
 }
 
-fn is_blind_put(request: &Request) -> bool {
-    matches!(request, Request::Put(put) if put.condition.is_none() && put.item.value.is_some())
+fn is_blind_put(command: &KeyCommand) -> bool {
+    matches!(command, KeyCommand::Value(it) if it.condition.is_none() && it.value().is_some())
 }
 
 impl Evaluator {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use meridian_command::{Program, Transaction};
+use meridian_command::{Action, KeyCommand, Program, Transaction};
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
-use meridian_service::{KeyPart, ReadKey, Request};
+use meridian_service::{KeyPart, ReadKey};
 use meridian_store::WantedRow;
 use meridian_types::{ConflictPolicy, TableId};
 use smallvec::SmallVec;
@@ -28,20 +28,20 @@ impl Evaluator {
             _ => return rows,
         };
         if table.is_typed() {
-            let requests = self.interpreters.foresee(&transaction.table, inputs);
+            let commands = self.interpreters.foresee(&transaction.table, inputs);
             // Listeners sort their keys. In any other order, a key is merely looked up twice.
             let is_undeclared = |key: &&Bytes| transaction.keys.binary_search(key).is_err();
             let keys: BTreeSet<_> =
-                requests.iter().filter_map(key_of).filter(is_undeclared).collect();
+                commands.iter().filter_map(KeyCommand::key).filter(is_undeclared).collect();
             let deletes = may_delete(transaction);
             rows.extend(keys.into_iter().map(|key| start_of(id, key, deletes)));
-            add_elements(&mut rows, id, &requests);
+            add_elements(&mut rows, id, &commands);
         }
         rows
     }
 }
 
-/// The keys of a transaction, and the elements or items that its requests name.
+/// The keys of a transaction, and the elements or items that its commands name.
 pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRows {
     let id = table.def.id;
     if let Some(policy) = table.item_policy {
@@ -49,8 +49,8 @@ pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRo
     }
     let deletes = may_delete(transaction);
     let mut rows: WantedRows = keys_of(transaction).map(|it| start_of(id, it, deletes)).collect();
-    if let (Program::Requests(requests), true) = (&transaction.program, table.is_typed()) {
-        add_elements(&mut rows, id, requests);
+    if let (Program::Keys(commands), true) = (&transaction.program, table.is_typed()) {
+        add_elements(&mut rows, id, commands);
     }
     rows
 }
@@ -63,23 +63,11 @@ fn start_of(table: TableId, key: &Bytes, may_delete: bool) -> WantedRow {
     }
 }
 
-pub(super) const fn key_of(request: &Request) -> Option<&Bytes> {
-    Some(match request {
-        Request::Get(it) => &it.key,
-        Request::ReadKey(it) => &it.key,
-        Request::Change(it) => &it.key,
-        Request::Touch(it) => &it.key,
-        Request::Delete(it) => &it.key,
-        Request::Put(it) => &it.item.key,
-        _ => return None,
-    })
-}
-
-fn add_elements(rows: &mut WantedRows, table: TableId, requests: &[Request]) {
-    for request in requests {
-        match request {
-            Request::ReadKey(read) => rows.extend(members(table, read)),
-            Request::Change(change) => {
+fn add_elements(rows: &mut WantedRows, table: TableId, commands: &[KeyCommand]) {
+    for command in commands {
+        match command {
+            KeyCommand::Read(read) => rows.extend(members(table, read)),
+            KeyCommand::Change(change) => {
                 let subkeys = change.steps.iter().map(|it| it.operation.subkey(it.field.clone()));
                 rows.extend(subkeys.filter_map(|subkey| element(table, &change.key, &subkey)));
             }
@@ -92,21 +80,20 @@ fn add_elements(rows: &mut WantedRows, table: TableId, requests: &[Request]) {
 
 /// Whether a transaction may delete a whole key.
 fn may_delete(transaction: &Transaction) -> bool {
-    let deletes = |request: &Request| match request {
-        Request::Get(_) | Request::MultiGet(_) | Request::ReadKey(_) => false,
-        Request::Put(put) => put.item.value.is_none(),
-        Request::Change(change) => {
+    let deletes = |command: &KeyCommand| match command {
+        KeyCommand::Value(it) => matches!(it.action, Action::Delete { .. } | Action::Touch(_)),
+        KeyCommand::Change(change) => {
             change.replaces
                 || change.steps.iter().any(|step| {
                     step.field.is_none()
                         && matches!(step.operation, Operation::Clear | Operation::Delete)
                 })
         }
-        _ => true,
+        other => other.writes(),
     };
     match &transaction.program {
         _ if transaction.read_only => false,
-        Program::Requests(requests) => requests.iter().any(deletes),
+        Program::Keys(commands) => commands.iter().any(deletes),
         _ => true,
     }
 }

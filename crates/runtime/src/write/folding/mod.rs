@@ -21,7 +21,6 @@ use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
 use meridian_wire::replica::OUTLINES_SINCE;
-use parking_lot::Mutex;
 
 use self::select::{History, Values};
 use self::settle::Settlement;
@@ -32,7 +31,7 @@ use super::survey::Surveyor;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
 use crate::coordinate::Merger;
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, STRIPES, Spawner, Striped, spawner};
 use crate::read::SiblingObserver;
 use crate::replica::{Replica, is_lattice, open_item_context};
 
@@ -53,8 +52,8 @@ const BACKGROUND_DELAY_MS: u64 = 1_000;
 /// A row gets a task if its writes leave the history within this time, because it may not be read again.
 const LOOKAHEAD_MS: u64 = 60_000;
 
-/// The most keys with a task. Others are found again by a later read or write.
-const MAX_TASKS: usize = 4_096;
+/// The most keys with a task in a stripe. Others are found again by a later read or write.
+const MAX_TASKS: usize = 4_096 / STRIPES;
 
 /// The number of locks that the keys share.
 const LOCKS: usize = 64;
@@ -96,7 +95,7 @@ pub(crate) struct Folder {
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) merger: Arc<Merger>,
     pub(crate) surveyor: Arc<Surveyor>,
-    pub(crate) tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
+    pub(crate) tasks: Striped<BTreeSet<(Task, TableId, Bytes)>>,
     /// A writer holds one from the read of a row to its fold.
     pub(crate) locks: KeyLocks,
     /// Background folds run one at a time.
@@ -158,14 +157,14 @@ impl Folder {
         if self.table_of(name).is_none() {
             return false;
         }
-        let mut tasks = self.tasks.lock();
+        let mut tasks = self.tasks.lock(murmur3::x64_128(&name.key));
         // Waiting background tasks must not keep a full row from being folded.
         let limit = if task == Task::Background { MAX_TASKS / 2 } else { MAX_TASKS };
         tasks.len() < limit && tasks.insert((task, name.table, name.key.clone()))
     }
 
     fn end(&self, task: Task, name: RowKey) {
-        self.tasks.lock().remove(&(task, name.table, name.key));
+        self.tasks.lock(murmur3::x64_128(&name.key)).remove(&(task, name.table, name.key));
     }
 
     fn lock_of(&self, name: &RowKey) -> &tokio::sync::Mutex<()> {
@@ -209,8 +208,8 @@ impl Folder {
     pub(crate) async fn prepare_items(self: &Arc<Self>, transaction: &Transaction) {
         let Some(table) = self.cluster.catalog().table(&transaction.table).cloned() else { return };
         for partition in &transaction.keys {
-            let (summaries, prefix) = (&self.replica.summaries, || RowName::join(partition, b""));
-            if let Some(pending) = summaries.pending_under(table.def.id, prefix, &self.env) {
+            let prefix = || self.store.row_key(&table.def, RowName::join(partition, b""));
+            if let Some(pending) = self.replica.summaries.pending_under(prefix, &self.env) {
                 pending.wait(&self.env).await;
             }
         }
@@ -243,24 +242,22 @@ impl Folder {
             if !is_due {
                 return this.end(Task::Background, name);
             }
-            let next = this.fold_settled(&name, &mut settlement).await;
-            is_due = next.is_some();
-            let delay = match next {
-                Some(pause) if pause < SETTLE_MS => pause,
-                _ => SETTLE_MS + this.env.random() % JITTER_MS,
-            };
+            let mut delay = SETTLE_MS + this.env.random() % JITTER_MS;
+            is_due = this.fold_settled(&name, &mut settlement, &mut delay).await.is_some();
             let wait = this.env.sleep(this.env.now().plus(delay));
             drop(this);
             wait.await;
         }
     }
 
-    /// Runs one background pass. Returns the pause before the next, unless that would be useless.
+    /// Runs one background pass, and may shorten the `delay` before the next. `None` means that
+    /// another would be useless.
     async fn fold_settled(
         self: &Arc<Self>,
         name: &RowKey,
         settlement: &mut Settlement,
-    ) -> Option<u64> {
+        delay: &mut u64,
+    ) -> Option<()> {
         let table = self.table_of(name)?;
         let coming = self.load(&table, name)?.1.leaving(&self.history_soon(&table), None)?;
         let clock = self.store.clock(table.keyspace.def.id, name.vnode);
@@ -282,7 +279,8 @@ impl Folder {
         // The merge may fail, or the deadlines may be too far apart.
         let is_unchanged = || self.load(&table, name).is_none_or(|it| it.1.dots() == before.dots());
         let is_stuck = is_current && leaving == Some(coming) && is_unchanged();
-        (!is_stuck).then(|| pause.map_or(SETTLE_MS, |it| it.max(MIN_SETTLE_MS)))
+        let pause = pause.filter(|it| *it < SETTLE_MS);
+        (!is_stuck).then(|| *delay = pause.map_or(*delay, |it| it.max(MIN_SETTLE_MS)))
     }
 
     /// Folds the older values of a full row, except those that the next write replaces. Returns the

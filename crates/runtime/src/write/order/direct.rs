@@ -54,7 +54,7 @@ impl DirectWrites {
         // Concurrent deletes could all claim to have removed the value.
         reply.existed.take_if(|_| !command.action.reads_expiry());
         let Some(write) = write else { return Ok((reply, None)) };
-        let (budget, row) = (&scope.budget, row_of(table, vnode, command));
+        let (budget, row) = (&scope.budget, row_of(table, vnode, &command.key));
         let mut claim = None;
         if let Some(id) = command.write_id {
             claim = Some(self.offers.claim((budget, level), &row, id, command.bytes()).await?);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use futures::stream;
 use futures::stream::StreamExt;
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, Reserve, VnodeDot};
@@ -11,7 +12,7 @@ use meridian_crdt::{Context, Delta, Entry, fingerprint};
 use meridian_service::{Effect, RequestError};
 use meridian_store::{HintError, HintId, HintLog, Intent, LocalWrite, Store, WriteContext};
 use meridian_transport::Class;
-use meridian_types::{Hlc, KeptAs, Millis, Mutation, RowKey, broken};
+use meridian_types::{ConsistencyLevel, Hlc, KeptAs, Millis, Mutation, RowKey, broken};
 use parking_lot::Mutex;
 
 use super::pending::{PendingWrites, Rivals};
@@ -19,6 +20,8 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Spawner, spawner};
 use crate::hints::Hints;
 use crate::repair::{PendingFloor, PendingLog};
+use crate::write::group::Deltas;
+use crate::write::replicate::{LocalState, WriteCoordinator};
 
 /// How often undelivered intents are tried.
 const TRY_EVERY_MS: u64 = 1_000;
@@ -97,6 +100,7 @@ pub(crate) struct Intents {
     pub(crate) hints: Arc<Hints>,
     pub(crate) pending: Arc<PendingWrites>,
     pub(crate) floor: Arc<PendingFloor>,
+    pub(crate) write_coordinator: Arc<WriteCoordinator>,
 }
 
 impl Intents {
@@ -200,6 +204,7 @@ impl Intents {
             let is_gone = |(_, intent): &(HintId, Intent)| self.store.is_dropped(intent.row.table);
             let (gone, page): (Vec<_>, Vec<_>) = page.into_iter().partition(is_gone);
             self.remove(&Vec::from_iter(gone.iter().map(|(id, intent)| (*id, &intent.row))))?;
+            let unsent = Vec::from_iter(page.iter().filter(|it| it.1.dot.is_none()).map(|it| it.0));
             let named: Vec<_> = page.into_iter().map(|(id, it)| self.name(id, it)).collect();
             let named: Vec<_> = stream::iter(named).buffered(PAGE).collect().await;
             // The dots must be durable before the first delta leaves, because a forgotten dot would
@@ -208,6 +213,9 @@ impl Intents {
                 flushed?;
             }
             let (ids, writes): (Vec<HintId>, Vec<NamedWrite>) = named.into_iter().flatten().unzip();
+            let first = ids.iter().zip(&writes).filter(|(id, _)| unsent.contains(id));
+            // Where this fails, the delivery tries again and learns why.
+            join_all(Vec::from_iter(first.map(|(_, write)| self.replicate(write)))).await;
             let delivery = self.pending.deliver(&writes, Rivals::Ignore).await;
             for (id, _) in ids.iter().zip(&delivery).filter(|(_, delivery)| delivery.void) {
                 // The next round asks for another dot.
@@ -220,6 +228,12 @@ impl Intents {
                 .filter(|(_, (write, delivery))| self.pending.is_done(write, &delivery.holders));
             self.remove(&Vec::from_iter(done.map(|(id, (write, _))| (*id, &write.row))))?;
         }
+    }
+
+    async fn replicate(&self, write: &NamedWrite) -> Result<(), RequestError> {
+        let (call, deltas) = (self.env.new_call(), Deltas::of_row(write.clone()));
+        let decided = LocalState::Decided { level: ConsistencyLevel::One };
+        self.write_coordinator.replicate(&call, deltas, decided).acknowledged().await
     }
 
     fn remove(&self, intents: &[(HintId, &RowKey)]) -> Result<(), HintError> {

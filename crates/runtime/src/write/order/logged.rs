@@ -35,7 +35,8 @@ impl LoggedWrites {
         let (reply, write) = self.rows.evaluate(table, (command, edit), None)?;
         let Some(write) = write else { return Ok(reply) };
         self.sibling_caps.cap_pending(table, &command.key, &write)?;
-        let stamp = self.intents.log_intent(row_of(table, vnode, command), write.clone()).await?;
+        let stamp =
+            self.intents.log_intent(row_of(table, vnode, &command.key), write.clone()).await?;
         if let Some(policy) = table.l2.as_ref().filter(|_| table.is_write_behind()) {
             let call = scope.budget.left(self.env.now());
             self.l2.queued(&call, (table, policy), &command.key, (write, stamp)).await;

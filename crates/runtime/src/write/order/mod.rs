@@ -19,7 +19,8 @@
 //! - **Staged** (`staging`), for the typed parts of a batch. Each slot's leader evaluates its part and
 //!   holds the keys until the batchlog has the deltas. It then commits the part as its own write.
 //! - **Logged** (`logged`, `intents`), for writes at ANY without a replica and for write-behind tables.
-//!   The client is answered from this node's log, before the write has a dot.
+//!   The client is answered from this node's log, before the write has a dot. Once a replica has reserved
+//!   one, it hands the delta over as `Decided`.
 //!
 //! `pending` redelivers the logged writes and batches that no client waits for any more. That is repair
 //! rather than replication: it has no level, stores no hints, and asks each replica what it holds durably.
@@ -31,6 +32,7 @@ mod logged;
 mod offer;
 mod paxos;
 mod pending;
+mod receipts;
 mod rivals;
 mod staging;
 mod vote;
@@ -42,6 +44,7 @@ pub(crate) use logged::LoggedWrites;
 pub(crate) use offer::{Offer, Offers};
 pub(crate) use paxos::{Claims, SerialOps, SerialUpkeep, Target, quorum_of, scope_of};
 pub(crate) use pending::PendingWrites;
+pub(crate) use receipts::Receipts;
 pub(crate) use staging::{
     Committed, Gate, HoldResolver, PartPlan, Precondition, ReplicatedParts, Revision,
     StagedBatches, Stager,

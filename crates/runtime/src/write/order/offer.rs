@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
+use meridian_coordinator::dedup::{Holders, Lookup, Pledge, Report, Verdict};
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
 };
@@ -280,9 +280,8 @@ impl Offers {
             offer.witnesses.retain(|node| is_intact(*node));
         }
         let holders = self.replica.holders((*keyspace, *vnode));
-        let decides = |witness: &NodeId| matches!(&holders, Holders::Majority(all) if all.is_majority(|it| it == me || it == *witness));
         // The pledges for an earlier attempt would make the witnesses refuse this one.
-        let needs_pledges = !offer.witnesses.iter().all(decides)
+        let needs_pledges = offer.witnesses.iter().any(|it| Pledge::is_needed(&holders, me, *it))
             || offer.claim.as_ref().is_some_and(|it| it.pledge.is_some());
         let suffice =
             has_intact && !needs_pledges && self.replica.can_deny((*keyspace, *vnode), id);

@@ -26,12 +26,12 @@ pub(super) fn holders_of(cluster: &ClusterView, write: &NamedWrite, here: DcId) 
 /// What a replica can have of an earlier attempt.
 pub(super) trait Trace: Sized {
     /// `None` if the reply says nothing about the write.
-    fn report(reply: ReplicaReply) -> Option<Report<Self>>;
+    fn report(from: NodeId, reply: ReplicaReply) -> Option<Report<Self>>;
 }
 
 /// A rival, from the reply to `FindRival`. It has a fingerprint for a value.
 impl Trace for Delta {
-    fn report(reply: ReplicaReply) -> Option<Report<Self>> {
+    fn report(_: NodeId, reply: ReplicaReply) -> Option<Report<Self>> {
         match reply {
             ReplicaReply::Named(rival) => Some(Report::Stored(rival)),
             ReplicaReply::Held(_) | ReplicaReply::Contested => Some(Report::Absent),
@@ -88,7 +88,7 @@ impl<T: Trace> Search<T> {
                 if matches!(reply, ReplicaReply::Contested) {
                     self.lookup.contest();
                 }
-                if let Some(report) = T::report(reply) {
+                if let Some(report) = T::report(node, reply) {
                     self.lookup.record(node, report);
                 }
             }

@@ -128,7 +128,10 @@ impl World {
         (settings.is_unconfirmed, settings.is_ordered) = (self.is_at_one, !self.is_at_one);
         let mut evaluation = Evaluation::new(&mut self.dcs[dc], settings);
         let results = match program {
-            Program::Requests(requests) => evaluation.run_requests(requests),
+            Program::Requests(requests) => {
+                let commands = requests.iter().map(|it| it.clone().try_into().unwrap());
+                evaluation.run_keys(&commands.collect::<Vec<_>>())
+            }
             Program::List(command) => evaluation.run_list(command),
             Program::Commands(input) => {
                 evaluation.run_on_slot(|table, slot| self.interpreter.run(table, input, slot))

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use meridian_store::Store;
 
+use super::Receipts;
 use super::vote::{LeaderRouter, Leadership};
 use crate::cluster::ClusterView;
 use crate::command::Resolver;
@@ -58,6 +59,7 @@ pub(crate) struct SerialOps {
     pub(crate) merger: Arc<Merger>,
     pub(crate) row_reader: Arc<RowReader>,
     pub(crate) claims: Arc<Claims>,
+    pub(crate) receipts: Arc<Receipts>,
     pub(crate) queues: queue::Queues,
     pub(crate) contention: guests::Contention,
     pub(crate) syncs: SyncGroup<rows::Unsynced>,

@@ -4,18 +4,16 @@
 //! phase, so its answers cover only the IDs that had been dropped from a value seen earlier.
 
 use futures::future::join_all;
-use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
-use meridian_coordinator::leadership::{Earlier, Electorate, Probe};
-use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
+use meridian_coordinator::dedup::{Holders, Verdict};
+use meridian_coordinator::leadership::Electorate;
 use meridian_service::CallContext;
-use meridian_types::{Hlc, Millis, ReadClass, RowKey, WriteId};
+use meridian_types::{Hlc, Millis, WriteId};
 use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::SerialOps;
 use super::retries::may_have_dropped;
 use super::target::Target;
 use crate::paxos::DecidedWrite;
-use crate::write::order::rivals::{Search, Trace};
 
 /// What a round has learned about its clients' write IDs.
 #[derive(Default)]
@@ -48,7 +46,7 @@ impl Recall {
 }
 
 impl SerialOps {
-    /// Decides on the IDs that `seen` does not list. This node has no receipt for any of them.
+    /// Decides on the IDs that `seen` does not list.
     pub(super) async fn recall(
         &self,
         context: &CallContext,
@@ -69,36 +67,17 @@ impl SerialOps {
         Recall { seen: seen.recent, verdicts }
     }
 
+    /// This node has the receipts of earlier groups only once it has joined the present one.
     async fn look_up(&self, context: &CallContext, target: &Target, id: WriteId) -> Verdict<Hlc> {
-        let RowKey { keyspace, table, vnode, .. } = target.key.row;
-        let (me, acceptors) = (self.env.id(), &target.key.acceptors);
-        let mut lookup = Lookup::new(Holders::Majority(Electorate::among(acceptors)));
-        let (epoch, class) = (self.epoch_here(target), ReadClass::of(target.quorum()));
-        if self.replica.check_read(keyspace, vnode, epoch, class).is_ok() {
-            lookup.record(me, Report::denial(self.replica.can_deny((keyspace, vnode), id)));
+        if !self.proposer.is_seated(&target.key) {
+            return Verdict::Unknown;
         }
-        let ask = |node| {
-            let epoch = self.cluster.epoch_for(keyspace, vnode, node);
-            let command = Some((table, target.name().clone(), id));
-            let probe = Probe { command, ..Probe::new((keyspace, vnode), class, epoch) };
-            async move { self.rpc.ask_replica(context, node, ReplicaRequest::Probe(probe)).await.1 }
-        };
-        let others =
-            Vec::from_iter(acceptors.iter().copied().filter(|node| *node != me)).into_iter();
-        Search::new(lookup).run(&self.cluster, &self.rpc, others, ask).await.into_verdict()
-    }
-}
-
-/// The timestamp in a receipt, from the reply to a probe.
-impl Trace for Hlc {
-    fn report(reply: ReplicaReply) -> Option<Report<Self>> {
-        let ReplicaReply::Probed(reply) = reply else { return None };
-        let promise = *reply.promise?;
-        Some(match promise.earlier {
-            Some(Earlier::Replied(outcome)) => Report::Stored(outcome.stamp),
-            Some(Earlier::Unanswered | Earlier::Pending(_)) => Report::Open,
-            None => Report::denial(!promise.may_lack_receipt),
-        })
+        let holders = Holders::Majority(Electorate::among(&target.key.acceptors));
+        match self.receipts.find(context, (&target.key.row, id), holders, |_| true).await {
+            Verdict::Repeated(it) => it.stamp.map_or(Verdict::Unknown, Verdict::Repeated),
+            Verdict::New => Verdict::New,
+            Verdict::Unknown => Verdict::Unknown,
+        }
     }
 }
 

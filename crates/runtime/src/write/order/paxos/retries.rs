@@ -97,18 +97,16 @@ fn is_current(time: Hlc, now: Millis, within_ms: u64) -> bool {
     time.millis().0.abs_diff(now.0) <= within_ms
 }
 
-/// The write IDs that a register keeps after a round has added `new`. While its vnode `is_moving`,
-/// the next owners may have copied the receipts already, and so must find the IDs in the vote.
+/// The write IDs that a register keeps after a round has added `new`.
 pub(super) fn remember(
     old: &[(WriteId, Hlc)],
     new: &[(WriteId, Hlc)],
     now: Millis,
-    is_moving: bool,
 ) -> Vec<(WriteId, Hlc)> {
     let older_than = |ms| old.iter().take_while(|(_, stamp)| age_of(*stamp, now) > ms).count();
     // Only deltas in the rows prove that a majority has voted, and so has stored receipts.
     let decided = old.iter().rposition(|(_, stamp)| has_changed(*stamp)).map_or(0, |at| at + 1);
-    let stored = if is_moving { 0 } else { decided.saturating_sub(ROUND_REQUESTS) };
+    let stored = decided.saturating_sub(ROUND_REQUESTS);
     let spare = stored.max(older_than(REPEAT_MS + SKEW_MS));
     let beyond = |limit| (old.len() + new.len()).saturating_sub(limit).min(old.len());
     let dropped = older_than(RECENT_MS).min(spare).clamp(beyond(MAX_RECENT), beyond(MIN_RECENT));
@@ -148,7 +146,7 @@ mod tests {
             let mut last =
                 DecidedWrite { recent: vec![(own, Hlc::ZERO)], ..DecidedWrite::default() };
             for now in (1..1_100).map(|step| Millis(step * every_ms)) {
-                last.recent = remember(&last.recent, &[(other, Hlc::new(now, 0))], now, false);
+                last.recent = remember(&last.recent, &[(other, Hlc::new(now, 0))], now);
                 let barred = submitted(now.0, Some(0)).check(&last, now);
                 assert!(last.stamp_of(own).is_some() || barred == Some(Barred::Forgotten));
                 assert!(now.0 > 1_000 || barred.is_none());
@@ -162,9 +160,8 @@ mod tests {
         let id = WriteId::from_bytes([1; 16]);
         let [changed, unchanged] = [(id, Hlc::ZERO), (id, unchanged_at(Millis(0), false))];
         let old = [vec![changed; ROUND_REQUESTS + 3], vec![unchanged; 10]].concat();
-        assert_eq!(remember(&old, &[], Millis(10_000), false), old[3..]);
-        assert_eq!(remember(&old, &[], Millis(10_000), true), old);
-        assert_eq!(remember(&old, &[], Millis(700_000), false).len(), MIN_RECENT);
+        assert_eq!(remember(&old, &[], Millis(10_000)), old[3..]);
+        assert_eq!(remember(&old, &[], Millis(700_000)).len(), MIN_RECENT);
     }
 
     #[test]

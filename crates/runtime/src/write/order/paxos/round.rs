@@ -64,7 +64,6 @@ struct Proposal {
     /// The writes that must not run again, and their deltas.
     write: DecidedWrite,
     recall: Recall,
-    is_moving: bool,
     /// The deltas of the previous decision.
     replaced: Mutex<Deltas>,
 }
@@ -73,8 +72,8 @@ impl Proposal {
     /// One that writes nothing.
     fn of(snapshot: Snapshot, steps: Vec<Result<Step, RequestError>>) -> Self {
         let snapshot = Arc::new(snapshot);
-        let (outcomes, ids, submitted, write, recall, is_moving, replaced) = Default::default();
-        Self { snapshot, steps, outcomes, ids, submitted, write, recall, is_moving, replaced }
+        let (outcomes, ids, submitted, write, recall, replaced) = Default::default();
+        Self { snapshot, steps, outcomes, ids, submitted, write, recall, replaced }
     }
 }
 
@@ -100,7 +99,7 @@ impl Change for Propose<'_> {
         {
             return Next::Refuse;
         }
-        let recent = remember(&last.recent, &write.recent, now, proposal.is_moving);
+        let recent = remember(&last.recent, &write.recent, now);
         // Without deltas of its own, the value stays the key's last write.
         let rest = if write.deltas.is_empty() { last.clone() } else { write.clone() };
         let next = DecidedWrite { recent, fences: std::mem::take(&mut last.fences), ..rest };
@@ -204,9 +203,7 @@ impl SerialOps {
         snapshot.covered.union_with(&batch.committed);
         snapshot.after_claim = batch.ended_claim;
         let proposal = self.evaluate(target, &batch.jobs, snapshot).await?;
-        let replicas = target.table.keyspace.placement.replicas(target.key.row.vnode);
-        let is_moving = !replicas.targets().is_empty();
-        let proposal = cell.get_or_init(|| Proposal { recall, is_moving, ..proposal });
+        let proposal = cell.get_or_init(|| Proposal { recall, ..proposal });
         let outcome = match early {
             Some(outcome) => outcome,
             None => decide.await,

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Program, Transaction};
+use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_crdt::Row;
-use meridian_service::{CallContext, KeyOutcome, Request, RequestError};
+use meridian_service::{CallContext, KeyOutcome, RequestError};
 
 use super::SerialOps;
 use super::rows::{Deltas, Snapshot};
@@ -26,7 +26,7 @@ impl SerialOps {
         let (budget, level) = (Budget::new(context, self.env.now()), target.quorum());
         let (table, vnode) = (&*target.table, target.key.row.vnode);
         let read = string_read(table, target.name(), level);
-        let program = Program::Requests(vec![Request::ReadKey(read.clone())]);
+        let program = Program::Keys(vec![KeyCommand::Read(read.clone())]);
         let checked = Transaction::new(read.table.clone(), vec![read.key.clone()], program, level);
         let turn = Turn { transaction: Some(&checked), ..Turn::new(&target.table, vnode, level) };
         let turn = self.leadership.prepare(&budget, &turn, Ordering::Unordered).await?;

@@ -26,10 +26,11 @@ use meridian_crdt::typed::{Subkey, detach_increment};
 use meridian_crdt::{Delta, Entry, fingerprint};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
-use meridian_types::{BatchId, ConflictPolicy, ConsistencyLevel, KeptAs, NodeId, RowName, WriteId};
+use meridian_types::{BatchId, ConflictPolicy, ConsistencyLevel, KeptAs, NodeId, RowName};
 use meridian_wire::replica::PeerBody;
 
 use self::queued::QueuedRows;
+use super::Receipts;
 use super::batchlog::Batchlog;
 use super::intents::IntentCalls;
 use super::rivals::{self, Search};
@@ -96,6 +97,7 @@ pub(crate) struct PendingWrites {
     pub(crate) replica: Arc<Replica>,
     pub(crate) hints: Arc<Hints>,
     pub(crate) votes: Arc<Votes>,
+    pub(crate) receipts: Arc<Receipts>,
     pub(crate) queued: QueuedRows,
 }
 
@@ -217,19 +219,23 @@ impl PendingWrites {
         write: &NamedWrite,
         level: ConsistencyLevel,
     ) -> Verdict<Delta> {
-        if write.write_id.is_none_or(WriteId::is_internal) {
-            return Verdict::New;
-        }
+        let Some(id) = write.write_id.filter(|id| !id.is_internal()) else { return Verdict::New };
         // A client repeats a write in the same datacenter, wherever its dot comes from.
         let mut holders = self.replica.holders((write.row.keyspace, write.row.vnode));
         if holders.nodes().is_empty() {
             holders = rivals::holders_of(&self.cluster, write, self.env.dc());
         }
-        let needs_majority = match &holders {
-            Holders::Majority(local) if level == ConsistencyLevel::Quorum => {
+        let needs_majority = match (self.receipts.distant_holders(&write.row, id, level), &holders)
+        {
+            (Some(all), _) => {
+                holders = all;
+                true
+            }
+            // A node of the last release does not tell, and QUORUM must not fail for that.
+            (None, Holders::Majority(local)) if level == ConsistencyLevel::Quorum => {
                 local.is_majority(|node| self.cluster.is_alive(node))
             }
-            _ => is_ordered(level),
+            (None, _) => is_ordered(level),
         };
         let ask = |node| async move {
             let request = self.rival_request(write, node);

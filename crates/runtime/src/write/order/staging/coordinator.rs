@@ -32,6 +32,8 @@ use crate::env::{Env, Spawner, millis, spawner};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
 use crate::replica::{is_ordered, reply_lost};
+use crate::write::commit::row_of;
+use crate::write::order::Receipts;
 use crate::write::order::batchlog::{BatchCoordinator, BatchRequest};
 use crate::write::order::vote::LeaderRouter;
 
@@ -55,6 +57,7 @@ pub(crate) struct StagedBatches {
     pub(crate) leaders: Arc<LeaderRouter>,
     pub(crate) batches: Arc<BatchCoordinator>,
     pub(crate) stager: Arc<Stager>,
+    pub(crate) receipts: Arc<Receipts>,
 }
 
 impl StagedBatches {
@@ -340,6 +343,14 @@ impl StagedBatches {
         let mut retry = RetryRule::new(*budget);
         loop {
             let table = self.cluster.table(&transaction.table)?;
+            if let Some((key, id)) = transaction.keys.first().zip(transaction.write_id) {
+                let (call, row) = (budget.left(self.env.now()), row_of(&table, vnode, key));
+                let holder = self.receipts.distant_holder(&call, (&row, id), level, |_| true);
+                // The leader is in this datacenter, and would not hear of that attempt.
+                if Box::pin(holder).await?.is_some_and(|node| !self.cluster.is_near(node)) {
+                    return Err(reply_lost(level));
+                }
+            }
             let result = if is_replicated {
                 // The next attempt replaces the hold of an unanswered one.
                 let send = |table, leader, _| attempt(Cow::into_owned(table), leader, *budget);

@@ -146,7 +146,7 @@ impl LedWrites {
         let versions = transaction.with_versions.then(|| {
             let (rows, typed, table) = (self.rows.clone(), self.typed.clone(), table.clone());
             let mut read = transaction.clone();
-            (read.program, read.read_only) = (Program::Requests(Vec::new()), true);
+            (read.program, read.read_only) = (Program::Keys(Vec::new()), true);
             Box::new(move || {
                 let done = match table.is_typed() {
                     true => typed.evaluate((&table, vnode), &read, None, false),

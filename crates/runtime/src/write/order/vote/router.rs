@@ -63,11 +63,16 @@ impl LeaderRouter {
             nodes.sort_by_key(|node| self.is_unresponsive(*node));
             return Ok(nodes);
         }
-        let can_lead =
-            |node| is_alive(node) && self.electorate(table, vnode, node).is_majority(is_alive);
+        let can_lead = |node| self.can_lead(table, vnode, node);
         let able =
             (level == ConsistencyLevel::Quorum).then(|| self.rank(table, vnode, level, can_lead));
         able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(table, vnode, level))
+    }
+
+    /// Whether a replica and a majority in its datacenter are alive.
+    pub(crate) fn can_lead(&self, table: &TableRef, vnode: VnodeId, node: NodeId) -> bool {
+        let is_alive = |node| self.cluster.is_alive(node);
+        is_alive(node) && self.electorate(table, vnode, node).is_majority(is_alive)
     }
 
     /// As [`Self::leaders`], for a write. At SERIAL, a replica in this datacenter comes first. It

@@ -1,0 +1,135 @@
+//! Asks replicas beyond an ordering's own majority for the receipt of a client's write.
+//!
+//! Paxos asks when a busy register may have dropped the write's ID. A write at QUORUM asks when it may
+//! have been acknowledged without a local majority, which the other orderings would not notice.
+
+use std::sync::Arc;
+
+use meridian_coordinator::dedup::{Holders, Lookup, REPEAT_MS, Report, Verdict, max_age_ms};
+use meridian_coordinator::leadership::{Earlier, Electorate, Probe, ProbeReply};
+use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
+use meridian_service::{CallContext, RequestError};
+use meridian_types::{ConsistencyLevel, Hlc, Millis, NodeId, ReadClass, RowKey, WriteId};
+use meridian_wire::replica::SHORT_SERIAL_SINCE;
+
+use super::rivals::{Search, Trace};
+use super::vote::refused;
+use crate::cluster::{ClusterView, Peer};
+use crate::env::Env;
+use crate::net::Rpc;
+use crate::replica::{Replica, Votes};
+
+/// A replica that knows an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Receipt {
+    holder: NodeId,
+    /// The attempt's timestamp, if the replica has its reply.
+    pub(super) stamp: Option<Hlc>,
+}
+
+impl Trace for Receipt {
+    fn report(holder: NodeId, reply: ReplicaReply) -> Option<Report<Self>> {
+        let ReplicaReply::Probed(reply) = reply else { return None };
+        let promise = *reply.promise?;
+        let stamp = match promise.earlier {
+            Some(Earlier::Replied(outcome)) => Some(outcome.stamp),
+            Some(Earlier::Unanswered | Earlier::Pending(_)) => None,
+            None => return Some(Report::denial(!promise.may_lack_receipt)),
+        };
+        Some(Report::Stored(Self { holder, stamp }))
+    }
+}
+
+/// Looks for receipts among all replicas of a key.
+pub(crate) struct Receipts {
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) votes: Arc<Votes>,
+}
+
+impl Receipts {
+    /// All replicas of a row, if a local majority may have missed an acknowledged attempt of a write.
+    ///
+    /// Only QUORUM succeeds without one. Some local node was then unreachable, so a write that is
+    /// younger than all local links has no such attempt. Conversely, local nodes that had not noticed
+    /// an outage may have kept an attempt to themselves, so they must deny an ID from before it too.
+    /// Released SDKs send IDs without a time, and those would fail for ten minutes.
+    pub(super) fn distant_holders(
+        &self,
+        row: &RowKey,
+        id: WriteId,
+        level: ConsistencyLevel,
+    ) -> Option<Holders> {
+        if level != ConsistencyLevel::Quorum || id.is_internal() {
+            return None;
+        }
+        let catalog = self.cluster.catalog();
+        let replicas = catalog.keyspace(row.keyspace)?.placement.replicas(row.vnode);
+        let (local, age_ms) = (replicas.in_dc(self.env.dc()), max_age_ms(id, self.env.wall()));
+        let made = Millis(self.env.now().0.saturating_sub(age_ms));
+        let near = || self.cluster.others().filter(|peer| self.cluster.is_near(peer.id));
+        let is_down = |peer: &Peer| !self.cluster.is_alive(peer.id);
+        let was_away = |peer: &Peer| is_down(peer) || peer.silence.has_relinked_after(made);
+        let is_in_doubt = (1..replicas.all().len()).contains(&local.len())
+            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
+            && (self.env.resumed() > Some(made) || near().any(was_away));
+        let is_older =
+            age_ms < REPEAT_MS && near().any(|it| is_down(it) && it.silence.was_lost_since(made));
+        let inner = if is_older { local } else { &[] };
+        is_in_doubt.then(|| Holders::Majority(Electorate::nested(replicas.all(), inner)))
+    }
+
+    /// One of the [distant holders](Self::distant_holders) that knows an attempt, unless the write is new.
+    pub(in crate::write) async fn distant_holder(
+        &self,
+        call: &CallContext,
+        (row, id): (&RowKey, WriteId),
+        level: ConsistencyLevel,
+        is_wanted: impl Fn(NodeId) -> bool,
+    ) -> Result<Option<NodeId>, RequestError> {
+        let Some(holders) = self.distant_holders(row, id, level) else { return Ok(None) };
+        // Without enough live replicas, the write fails by itself and names them.
+        if !Electorate::among(&holders.nodes()).is_majority(|node| self.cluster.is_alive(node)) {
+            return Ok(None);
+        }
+        match self.find(call, (row, id), holders, is_wanted).await {
+            Verdict::New => Ok(None),
+            Verdict::Repeated(receipt) => Ok(Some(receipt.holder)),
+            Verdict::Unknown => {
+                Err(refused(level, "too few replicas can tell whether the write is a retry"))
+            }
+        }
+    }
+
+    /// Asks the `holders`. The receipts of those that are not wanted count for nothing.
+    pub(super) async fn find(
+        &self,
+        call: &CallContext,
+        (row, id): (&RowKey, WriteId),
+        holders: Holders,
+        is_wanted: impl Fn(NodeId) -> bool,
+    ) -> Verdict<Receipt> {
+        let (place @ (keyspace, vnode), is_wanted) = ((row.keyspace, row.vnode), &is_wanted);
+        let ask = |node| async move {
+            let epoch = self.cluster.epoch_for(keyspace, vnode, node);
+            let reply = if node == self.env.id() {
+                self.replica.check_read(keyspace, vnode, epoch, ReadClass::One).ok()?;
+                let promise =
+                    self.votes.with(place, |it| it.report(Some((row.table, &row.key, id))));
+                ProbeReply { promise: Some(Box::new(promise)), ..ProbeReply::default() }
+            } else {
+                let command = Some((row.table, row.key.clone(), id));
+                let probe = Probe { command, ..Probe::new(place, ReadClass::One, epoch) };
+                let reply = self.rpc.ask_replica(call, node, ReplicaRequest::Probe(probe)).await.1;
+                let Some(ReplicaReply::Probed(reply)) = reply else { return reply };
+                reply
+            };
+            let is_denial = reply.promise.as_ref()?.earlier.is_none();
+            (is_denial || is_wanted(node)).then_some(ReplicaReply::Probed(reply))
+        };
+        let (nodes, search) = (holders.nodes().into_iter(), Search::new(Lookup::new(holders)));
+        search.run(&self.cluster, &self.rpc, nodes, ask).await.into_verdict()
+    }
+}
