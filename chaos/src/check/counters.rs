@@ -108,7 +108,8 @@ impl Invariant for Counters {
 }
 
 fn must_apply_once(oracle: &Oracle, write: &Write) -> bool {
-    let [first, .., last] = &write.tries[..] else { return false };
+    // A node repeats a forwarded write too, so one try can have several attempts.
+    let Some((first, last)) = write.tries.first().zip(write.tries.last()) else { return false };
     let by_dc = oracle.setting().replicas_by_dc(write.key);
     let local = by_dc.get(&first.dc).copied().unwrap_or(0);
     let remote = by_dc.values().sum::<usize>() - local;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
 use meridian_chaos::run::Verdict;
-use meridian_chaos::scenario::{InvariantName, Scenario, named};
+use meridian_chaos::scenario::{InvariantName, Mode, Scenario, named};
 use meridian_types::{Mutation, leave_out};
 
 use crate::hurt;
@@ -32,7 +32,8 @@ impl Search {
     /// For a small scenario that is written for its mutations.
     fn aimed(name: &str) -> Self {
         let path = format!("{}/tests/mutations/{name}.toml", env!("CARGO_MANIFEST_DIR"));
-        let scenario = Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
+        let text = std::fs::read_to_string(&path).unwrap();
+        let scenario = Scenario::parse_file(&text, path.as_ref(), &Mode::Simulated, None).unwrap();
         Self { scenario, intact: BTreeMap::new() }
     }
 
@@ -123,6 +124,9 @@ caught! {
     aimed expired {
         ExpireSilently by Hints within 5, first 1;
     }
+    aimed fences {
+        IgnoreRetryFence by Visibility within 10, first 1;
+    }
     aimed folds {
         FoldForgets by Sessions within 10, first 1;
     }
@@ -184,6 +188,9 @@ caught! {
     aimed pages {
         JoinClockOfHalfPull by Convergence within 10, first 1;
         JoinClockOfHalfPull by Siblings within 10, first 1;
+    }
+    aimed pledges {
+        IgnorePledges by Counters within 15, first 2;
     }
     aimed pulls {
         NoPull by Liveness within 10, first 1;
