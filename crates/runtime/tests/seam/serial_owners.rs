@@ -193,3 +193,26 @@ fn a_retry_is_recognised_after_its_busy_register_has_moved() {
     cluster.ask(4, Request::Delete(delete)).unwrap();
     assert_eq!(cluster.get(4, "a", level), ["later"]);
 }
+
+#[test]
+fn a_replica_that_missed_the_first_write_accepts_new_ids_on_a_busy_key() {
+    // One of them is the first proposer.
+    for away in 1..=3 {
+        let (mut cluster, node) = (Cluster::of(3), away % 3 + 1);
+        let send = |cluster: &Cluster, id: u8| {
+            let Request::Put(mut put) = write("a", "value", None, None) else { unreachable!() };
+            put.item.write_id = Some(WriteId::from_bytes([id; 16]));
+            assert!(done(cluster.ask(node, Request::Put(put)).unwrap()).applied);
+        };
+        cluster.world.pass(5_000);
+        cluster.stop(NodeId(away));
+        cluster.world.pass(6_000);
+        (0..70).for_each(|id| send(&cluster, id));
+        cluster.world.pass(6_000);
+        cluster.start(NodeId(away), 1);
+        for id in 70..90 {
+            cluster.world.pass(500);
+            send(&cluster, id);
+        }
+    }
+}
