@@ -212,7 +212,10 @@ impl Dispatcher {
             && let Some(holder) = Box::pin(self.distant_holder(scope, task)).await?
         {
             let repeat = pin_with(|| self.execute_on(scope, task, holder));
-            return repeat.await.map_err(|error| unreplicated(ConsistencyLevel::Quorum, &error));
+            return repeat.await.map_err(|error| match error.effect() {
+                Effect::Unknown => error,
+                _ => unreplicated(ConsistencyLevel::Quorum, &error),
+            });
         }
         if self.is_submitted(scope, task) {
             return pin_with(|| self.submit(scope, task)).await;
@@ -242,7 +245,8 @@ impl Dispatcher {
         let Some((key, id)) = key.zip(write_id) else { return Ok(None) };
         let can_complete = |node| !is_led || self.leaders.can_lead(table, vnode, node);
         let (call, row) = (scope.budget.left(self.env.now()), row_of(table, vnode, key));
-        self.receipts.distant_holder(&call, (&row, id), strategy.level(), can_complete).await
+        let asked = (strategy.level(), is_led && !table.is_typed());
+        self.receipts.distant_holder(&call, (&row, id), asked, can_complete).await
     }
 
     async fn try_candidates(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {

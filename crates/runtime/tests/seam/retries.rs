@@ -361,8 +361,12 @@ fn an_increment_at_quorum_is_recognised_by_a_local_majority_that_missed_it() {
         (command.write_id, command.consistency) = (id(), Quorum);
         cluster.world.run(async move { node.transact(context(), command).await }).unwrap();
     };
-    let cluster = after_a_write_without_a_local_majority(3, |cluster| add(cluster, 1));
+    let mut cluster = after_a_write_without_a_local_majority(3, |cluster| add(cluster, 1));
     add(&cluster, 2);
+    // It answers first, and has the receipt but not the reply.
+    cluster.start(NodeId(1), 1);
+    cluster.world.pass(6_000);
+    add(&cluster, 1);
     cluster.world.pass(1_000);
     assert_eq!(number(&cluster, 4, "a"), 1);
 }
@@ -390,4 +394,37 @@ fn a_local_minority_refuses_an_id_that_the_majority_may_have_kept_to_itself() {
     cluster.world.pass(20_000);
     assert!(send(&cluster, 1, write));
     assert_eq!(cluster.stored("a"), [1; 6]);
+}
+
+#[test]
+fn a_delete_at_quorum_that_found_nothing_in_another_datacenter_removes_nothing_later() {
+    for table in [counts::sets(), cities()] {
+        let (key, context, write_id) = ("a".into(), None, id());
+        let delete = Request::Delete(Delete {
+            table: table.clone(),
+            key,
+            context,
+            write_id,
+            consistency: Quorum,
+            report_existed: true,
+        });
+        let mut later = Put { table: table.clone(), ..first("a", Quorum, None) };
+        later.item.write_id = None;
+        let mut cluster = after_a_write_without_a_local_majority(3, |cluster| {
+            cluster.world.run(cluster.call(1, delete.clone())).unwrap();
+            assert!(send(cluster, 1, Request::Put(later.clone())));
+        });
+        cluster.start(NodeId(1), 1);
+        cluster.world.pass(6_000);
+        // The local replicas answer first.
+        *cluster.world.delay_ms.lock() =
+            Some(|from, to| u64::from((from.0 > 3) != (to.0 > 3)) * 20);
+        for node in 1..=3 {
+            cluster.world.run(cluster.call(node, delete.clone())).unwrap();
+        }
+        let get =
+            Get { table: table.clone(), key: "a".into(), consistency: All, with_context: false };
+        let got = cluster.world.run(cluster.call(1, Request::Get(get))).unwrap();
+        assert!(matches!(got, Outcome::Got(got) if got.values.len() == 1), "{table}");
+    }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use meridian_coordinator::dedup::{Holders, Lookup, REPEAT_MS, Report, Verdict, max_age_ms};
 use meridian_coordinator::leadership::{Earlier, Electorate, Probe, ProbeReply};
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
@@ -17,7 +18,7 @@ use super::vote::refused;
 use crate::cluster::{ClusterView, Peer};
 use crate::env::Env;
 use crate::net::Rpc;
-use crate::replica::{Replica, Votes};
+use crate::replica::{Replica, Votes, reply_lost};
 
 /// A replica that knows an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,55 +82,75 @@ impl Receipts {
         is_in_doubt.then(|| Holders::Majority(Electorate::nested(replicas.all(), inner)))
     }
 
-    /// One of the [distant holders](Self::distant_holders) that knows an attempt, unless the write is new.
+    /// One of the [distant holders](Self::distant_holders) that knows an attempt and `can_complete` it,
+    /// unless the write is new. Only the datacenter that led it knows one that `may_lack_deltas`.
     pub(in crate::write) async fn distant_holder(
         &self,
         call: &CallContext,
         (row, id): (&RowKey, WriteId),
-        level: ConsistencyLevel,
-        is_wanted: impl Fn(NodeId) -> bool,
+        (level, may_lack_deltas): (ConsistencyLevel, bool),
+        can_complete: impl Fn(NodeId) -> bool,
     ) -> Result<Option<NodeId>, RequestError> {
         let Some(holders) = self.distant_holders(row, id, level) else { return Ok(None) };
+        let (mut nodes, is_alive) = (holders.nodes(), |node| self.cluster.is_alive(node));
         // Without enough live replicas, the write fails by itself and names them.
-        if !Electorate::among(&holders.nodes()).is_majority(|node| self.cluster.is_alive(node)) {
+        if !Electorate::among(&nodes).is_majority(is_alive)
+            || !may_lack_deltas && self.find(call, (row, id), holders.clone()).await == Verdict::New
+        {
             return Ok(None);
         }
-        match self.find(call, (row, id), holders, is_wanted).await {
+        nodes.retain(|node| is_alive(*node));
+        let ask = |node| async move {
+            let reply = self.rpc.unless_silent(node, Box::pin(self.probe(call, (row, id), node)));
+            (node, reply.await.flatten())
+        };
+        let mut replies = join_all(nodes.into_iter().map(ask)).await;
+        // The first receipt counts, and only the voters have a command's reply.
+        replies.sort_by_cached_key(|(node, reply)| {
+            let report = reply.clone().and_then(|it| Receipt::report(*node, it));
+            let has_reply = matches!(report, Some(Report::Stored(it)) if it.stamp.is_some());
+            (!can_complete(*node), !has_reply, !self.cluster.is_near(*node))
+        });
+        let mut search = Search::<Receipt>::new(Lookup::new(holders));
+        replies.into_iter().for_each(|(node, reply)| search.record(node, reply));
+        match search.into_verdict() {
             Verdict::New => Ok(None),
-            Verdict::Repeated(receipt) => Ok(Some(receipt.holder)),
+            Verdict::Repeated(it) if can_complete(it.holder) => Ok(Some(it.holder)),
+            Verdict::Repeated(_) => Err(reply_lost(level)),
             Verdict::Unknown => {
                 Err(refused(level, "too few replicas can tell whether the write is a retry"))
             }
         }
     }
 
-    /// Asks the `holders`. The receipts of those that are not wanted count for nothing.
+    /// Asks the `holders` until they give a verdict.
     pub(super) async fn find(
         &self,
         call: &CallContext,
-        (row, id): (&RowKey, WriteId),
+        write: (&RowKey, WriteId),
         holders: Holders,
-        is_wanted: impl Fn(NodeId) -> bool,
     ) -> Verdict<Receipt> {
-        let (place @ (keyspace, vnode), is_wanted) = ((row.keyspace, row.vnode), &is_wanted);
-        let ask = |node| async move {
-            let epoch = self.cluster.epoch_for(keyspace, vnode, node);
-            let reply = if node == self.env.id() {
-                self.replica.check_read(keyspace, vnode, epoch, ReadClass::One).ok()?;
-                let promise =
-                    self.votes.with(place, |it| it.report(Some((row.table, &row.key, id))));
-                ProbeReply { promise: Some(Box::new(promise)), ..ProbeReply::default() }
-            } else {
-                let command = Some((row.table, row.key.clone(), id));
-                let probe = Probe { command, ..Probe::new(place, ReadClass::One, epoch) };
-                let reply = self.rpc.ask_replica(call, node, ReplicaRequest::Probe(probe)).await.1;
-                let Some(ReplicaReply::Probed(reply)) = reply else { return reply };
-                reply
-            };
-            let is_denial = reply.promise.as_ref()?.earlier.is_none();
-            (is_denial || is_wanted(node)).then_some(ReplicaReply::Probed(reply))
-        };
         let (nodes, search) = (holders.nodes().into_iter(), Search::new(Lookup::new(holders)));
+        let ask = |node| self.probe(call, write, node);
         search.run(&self.cluster, &self.rpc, nodes, ask).await.into_verdict()
+    }
+
+    async fn probe(
+        &self,
+        call: &CallContext,
+        (row, id): (&RowKey, WriteId),
+        node: NodeId,
+    ) -> Option<ReplicaReply> {
+        let place @ (keyspace, vnode) = (row.keyspace, row.vnode);
+        let epoch = self.cluster.epoch_for(keyspace, vnode, node);
+        if node != self.env.id() {
+            let command = Some((row.table, row.key.clone(), id));
+            let probe = Probe { command, ..Probe::new(place, ReadClass::One, epoch) };
+            return self.rpc.ask_replica(call, node, ReplicaRequest::Probe(probe)).await.1;
+        }
+        self.replica.check_read(keyspace, vnode, epoch, ReadClass::One).ok()?;
+        let promise = self.votes.with(place, |it| it.report(Some((row.table, &row.key, id))));
+        let reply = ProbeReply { promise: Some(Box::new(promise)), ..ProbeReply::default() };
+        Some(ReplicaReply::Probed(reply))
     }
 }

@@ -345,11 +345,10 @@ impl StagedBatches {
             let table = self.cluster.table(&transaction.table)?;
             if let Some((key, id)) = transaction.keys.first().zip(transaction.write_id) {
                 let (call, row) = (budget.left(self.env.now()), row_of(&table, vnode, key));
-                let holder = self.receipts.distant_holder(&call, (&row, id), level, |_| true);
-                // The leader is in this datacenter, and would not hear of that attempt.
-                if Box::pin(holder).await?.is_some_and(|node| !self.cluster.is_near(node)) {
-                    return Err(reply_lost(level));
-                }
+                // The leader is in this datacenter, and would not hear of an attempt in another.
+                let is_near = |node| self.cluster.is_near(node);
+                Box::pin(self.receipts.distant_holder(&call, (&row, id), (level, false), is_near))
+                    .await?;
             }
             let result = if is_replicated {
                 // The next attempt replaces the hold of an unanswered one.
