@@ -15,7 +15,18 @@ use prost::Message;
 use crate::release_surface::entries;
 
 /// Replacements in the release's text, for Rust names that have changed or gone since.
-const RENAMED: &[(&str, &str)] = &[];
+const RENAMED: &[(&str, &str)] = &[
+    ("program: Requests(", "program: Keys("),
+    // The commands of a program have the same values in another order.
+    (
+        r#"Keys([Put(Put { table: TableName { full: "geo.cities", dot: 3 }, item: PutItem { key: b"key", value: Some(b"b"), expiry: Keep, context: Some(b"\x01\0"), write_id: None }, condition: None, consistency: EachQuorum, with_context: false })])"#,
+        r#"Keys([Value(ValueCommand { table: TableName { full: "geo.cities", dot: 3 }, key: b"key", level: EachQuorum, action: Put { value: b"b", expiry: Keep }, condition: None, context: Some(b"\x01\0"), with_context: false, write_id: None })])"#,
+    ),
+    (
+        r#"Keys([Delete(Delete { table: TableName { full: "geo.cities", dot: 3 }, key: b"k", context: Some(b"\x01\0"), write_id: Some(WriteId(01020304-0506-0708-090a-0b0c0d0e0f10)), consistency: All, report_existed: true })])"#,
+        r#"Keys([Value(ValueCommand { table: TableName { full: "geo.cities", dot: 3 }, key: b"k", level: All, action: Delete { reports_existed: true }, context: Some(b"\x01\0"), write_id: Some(WriteId(01020304-0506-0708-090a-0b0c0d0e0f10)) })])"#,
+    ),
+];
 
 /// Decodes a message; returns its `Debug` text and its new encoding.
 fn recode(kind: &str, bytes: Bytes) -> Result<(String, Bytes)> {

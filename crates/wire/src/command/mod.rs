@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use meridian_command::items::{Presence, Range, Read, Write, WriteAction};
 use meridian_command::steps::{Step, StepAction};
 use meridian_command::{Action, KeyCommand, Lifetime, Program, ValueCommand};
-use meridian_service::{Condition, Expiry, Get, InSession, Put, PutItem, Request, Touch};
+use meridian_service::{Condition, Delete, Expiry, Get, InSession, Put, PutItem, Request, Touch};
 use meridian_types::varint::{Reader, put_bytes};
 use meridian_types::{DcId, Millis};
 use prost::Message;
@@ -97,6 +97,18 @@ pub(crate) fn encode(program: &Program) -> WireProgram {
 #[must_use]
 pub fn key_request(command: KeyCommand) -> Request {
     match command {
+        KeyCommand::Value(ValueCommand {
+            action: Action::Delete { reports_existed: report_existed @ true },
+            condition: None,
+            with_context: false,
+            table,
+            key,
+            context,
+            write_id,
+            level: consistency,
+        }) => {
+            Request::Delete(Delete { table, key, context, write_id, consistency, report_existed })
+        }
         KeyCommand::Value(command) => forwarded(command, None),
         KeyCommand::Change(change) => Request::Change(change),
         KeyCommand::Read(read) => Request::ReadKey(read),
