@@ -311,7 +311,8 @@ fn a_dot_names_one_write_and_a_write_is_shown_once() {
     assert_eq!(judge("counters", &reused, &Final::default()), Err("a dot identifies one write"));
     let mut forgotten = overwritten(SIBLINGS);
     forgotten.minted(1, dot(2, 1), 1, &[]);
-    holds("counters", &forgotten, &Final::default());
+    let twice = Err("a repeated write applies once");
+    assert_eq!(judge("counters", &forgotten, &Final::default()), twice);
     forgotten.minted(1, dot(1, 3), 1, &[]);
     assert_eq!(
         judge("counters", &forgotten, &Final::default()),
