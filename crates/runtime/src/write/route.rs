@@ -16,7 +16,7 @@ use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::commit::{Committer, Task, row_of};
-use super::order::{LeaderRouter, Offers, Receipts, SerialOps, refused, unreplicated};
+use super::order::{LeaderRouter, Needs, Offers, Receipts, SerialOps, refused, unreplicated};
 use super::plan::{Plan, Step, Strategy};
 use super::scope::{Origin, Scope};
 use crate::cache::L2;
@@ -237,15 +237,19 @@ impl Dispatcher {
         scope: Scope<'_>,
         Task { table, vnode, strategy, write_id }: Task<'_>,
     ) -> Result<Option<NodeId>, RequestError> {
-        let (key, is_led) = match strategy {
-            _ if !strategy.writes() => (None, false),
-            Strategy::Leader { transaction, .. } => (transaction.keys.first(), true),
-            plain => (plain.command().map(|it| &it.key), false),
+        let (key, needs) = match strategy {
+            _ if !strategy.writes() => return Ok(None),
+            Strategy::Leader { transaction, .. } => (
+                transaction.keys.first(),
+                if table.is_typed() { Needs::Reply } else { Needs::Voter },
+            ),
+            plain => (plain.command().map(|it| &it.key), Needs::Delta),
         };
         let Some((key, id)) = key.zip(write_id) else { return Ok(None) };
-        let can_complete = |node| !is_led || self.leaders.can_lead(table, vnode, node);
+        let can_complete =
+            |node| needs == Needs::Delta || self.leaders.can_lead(table, vnode, node);
         let (call, row) = (scope.budget.left(self.env.now()), row_of(table, vnode, key));
-        let asked = (strategy.level(), is_led && !table.is_typed());
+        let asked = (strategy.level(), needs);
         self.receipts.distant_holder(&call, (&row, id), asked, can_complete).await
     }
 

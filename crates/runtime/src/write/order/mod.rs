@@ -44,6 +44,7 @@ pub(crate) use logged::LoggedWrites;
 pub(crate) use offer::{Offer, Offers};
 pub(crate) use paxos::{Claims, SerialOps, SerialUpkeep, Target, quorum_of, scope_of};
 pub(crate) use pending::PendingWrites;
+pub(super) use receipts::Needs;
 pub(crate) use receipts::Receipts;
 pub(crate) use staging::{
     Committed, Gate, HoldResolver, PartPlan, Precondition, ReplicatedParts, Revision,

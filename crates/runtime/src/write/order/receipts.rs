@@ -41,6 +41,17 @@ impl Trace for Receipt {
     }
 }
 
+/// What a repeat needs from the replica that runs it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::write) enum Needs {
+    /// Any replica with the receipt has it.
+    Delta,
+    /// Only the voters have it.
+    Reply,
+    /// As `Reply`, and the others may lack the receipt too, because the write may have no delta.
+    Voter,
+}
+
 /// Looks for receipts among all replicas of a key.
 pub(crate) struct Receipts {
     pub(crate) env: Arc<Env>,
@@ -83,23 +94,48 @@ impl Receipts {
     }
 
     /// One of the [distant holders](Self::distant_holders) that knows an attempt and `can_complete` it,
-    /// unless the write is new. Only the datacenter that led it knows one that `may_lack_deltas`.
+    /// unless the write is new.
     pub(in crate::write) async fn distant_holder(
         &self,
         call: &CallContext,
         (row, id): (&RowKey, WriteId),
-        (level, may_lack_deltas): (ConsistencyLevel, bool),
+        (level, needs): (ConsistencyLevel, Needs),
         can_complete: impl Fn(NodeId) -> bool,
     ) -> Result<Option<NodeId>, RequestError> {
         let Some(holders) = self.distant_holders(row, id, level) else { return Ok(None) };
-        let (mut nodes, is_alive) = (holders.nodes(), |node| self.cluster.is_alive(node));
         // Without enough live replicas, the write fails by itself and names them.
-        if !Electorate::among(&nodes).is_majority(is_alive)
-            || !may_lack_deltas && self.find(call, (row, id), holders.clone()).await == Verdict::New
-        {
+        if !Electorate::among(&holders.nodes()).is_majority(|node| self.cluster.is_alive(node)) {
             return Ok(None);
         }
-        nodes.retain(|node| is_alive(*node));
+        let mut verdict = Verdict::Unknown;
+        if needs != Needs::Voter {
+            verdict = self.find(call, (row, id), holders.clone()).await;
+        }
+        // A slow replica delays only the repeats that depend on the choice.
+        if needs == Needs::Voter || needs == Needs::Reply && matches!(verdict, Verdict::Repeated(_))
+        {
+            verdict = self.find_best(call, (row, id), holders, &can_complete).await;
+        }
+        match verdict {
+            Verdict::New => Ok(None),
+            Verdict::Repeated(it) if can_complete(it.holder) => Ok(Some(it.holder)),
+            Verdict::Repeated(_) => Err(reply_lost(level)),
+            Verdict::Unknown => {
+                Err(refused(level, "too few replicas can tell whether the write is a retry"))
+            }
+        }
+    }
+
+    /// As [`Self::find`], but hears all live replicas.
+    async fn find_best(
+        &self,
+        call: &CallContext,
+        (row, id): (&RowKey, WriteId),
+        holders: Holders,
+        can_complete: impl Fn(NodeId) -> bool,
+    ) -> Verdict<Receipt> {
+        let mut nodes = holders.nodes();
+        nodes.retain(|node| self.cluster.is_alive(*node));
         let ask = |node| async move {
             let reply = self.rpc.unless_silent(node, Box::pin(self.probe(call, (row, id), node)));
             (node, reply.await.flatten())
@@ -113,14 +149,7 @@ impl Receipts {
         });
         let mut search = Search::<Receipt>::new(Lookup::new(holders));
         replies.into_iter().for_each(|(node, reply)| search.record(node, reply));
-        match search.into_verdict() {
-            Verdict::New => Ok(None),
-            Verdict::Repeated(it) if can_complete(it.holder) => Ok(Some(it.holder)),
-            Verdict::Repeated(_) => Err(reply_lost(level)),
-            Verdict::Unknown => {
-                Err(refused(level, "too few replicas can tell whether the write is a retry"))
-            }
-        }
+        search.into_verdict()
     }
 
     /// Asks the `holders` until they give a verdict.

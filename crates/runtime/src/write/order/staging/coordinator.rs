@@ -33,9 +33,9 @@ use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
 use crate::replica::{is_ordered, reply_lost};
 use crate::write::commit::row_of;
-use crate::write::order::Receipts;
 use crate::write::order::batchlog::{BatchCoordinator, BatchRequest};
 use crate::write::order::vote::LeaderRouter;
+use crate::write::order::{Needs, Receipts};
 
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
@@ -347,8 +347,13 @@ impl StagedBatches {
                 let (call, row) = (budget.left(self.env.now()), row_of(&table, vnode, key));
                 // The leader is in this datacenter, and would not hear of an attempt in another.
                 let is_near = |node| self.cluster.is_near(node);
-                Box::pin(self.receipts.distant_holder(&call, (&row, id), (level, false), is_near))
-                    .await?;
+                Box::pin(self.receipts.distant_holder(
+                    &call,
+                    (&row, id),
+                    (level, Needs::Reply),
+                    is_near,
+                ))
+                .await?;
             }
             let result = if is_replicated {
                 // The next attempt replaces the hold of an unanswered one.
