@@ -4,6 +4,7 @@
 //! client can stall (the protocol preface, an idle HTTP/2 connection, a graceful shutdown) is
 //! limited here.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -101,7 +102,7 @@ pub(crate) async fn serve(
     let builder = builder(Executor(hall.panics.clone()), &limits, hall.memory.window_bytes());
     let mut connection = pin!(builder.serve_connection(io, service));
     tokio::select! {
-        ended = connection.as_mut() => {
+        ended = activity.gather_replies(connection.as_mut()) => {
             if let Err(error) = ended {
                 // Mostly clients that leave without a goodbye.
                 hall.metrics.malformed.inc();
@@ -158,14 +159,16 @@ pub(crate) struct Activity {
     running: AtomicUsize,
     /// Whether a response was produced, written or waiting for the socket since the last look.
     busy: AtomicBool,
+    /// Whether a response was produced since the connection last ran.
+    replied: AtomicBool,
     /// Whether the last write found the socket's buffer full.
     blocked: AtomicBool,
 }
 
 impl Activity {
     fn new(admitted: Option<Admitted>, account: Arc<Account>) -> Self {
-        let (authenticated, running, busy, blocked) = Default::default();
-        Self { admitted, account, authenticated, running, busy, blocked }
+        let (authenticated, running, busy, replied, blocked) = Default::default();
+        Self { admitted, account, authenticated, running, busy, replied, blocked }
     }
 
     /// An empty buffer that counts as this connection's.
@@ -176,6 +179,24 @@ impl Activity {
     /// Counts a streamed call, unless the connection has `limit` requests already.
     pub(crate) fn try_run(self: &Arc<Self>, limit: usize) -> Option<Running> {
         (self.running.load(Relaxed) < limit).then(|| Running::new(self))
+    }
+
+    /// Runs the connection, but after the other tasks that are ready if they may have further responses.
+    /// The runtime polls a woken task next, so each response would otherwise get its own system call.
+    fn gather_replies<F: Future>(
+        &self,
+        mut connection: Pin<&mut F>,
+    ) -> impl Future<Output = F::Output> {
+        let mut has_yielded = false;
+        poll_fn(move |cx| {
+            has_yielded =
+                self.replied.swap(false, Relaxed) && !has_yielded && self.running.load(Relaxed) > 0;
+            if has_yielded {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            connection.as_mut().poll(cx)
+        })
     }
 
     async fn unauthenticated_for(&self, limit: Duration) {
@@ -215,6 +236,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.0.busy.store(true, Relaxed);
+        self.0.replied.store(true, Relaxed);
         self.0.running.fetch_sub(1, Relaxed);
     }
 }
