@@ -18,6 +18,18 @@ pub fn strip(delta: &Delta) -> Delta {
     with_value(delta, of(delta.entry.value.as_ref()))
 }
 
+/// The encoding of the [stripped](strip) delta, in one allocation.
+#[doc(hidden)]
+#[must_use]
+pub fn stripped_bytes(delta: &Delta) -> Vec<u8> {
+    let Some(value) = &delta.entry.value else { return delta.to_bytes() };
+    let mut bytes = with_value(delta, Some(Bytes::from_static(&[0; 16]))).to_bytes();
+    // The encoding ends with the value.
+    bytes.truncate(bytes.len() - 16);
+    bytes.extend_from_slice(&xxh3_128(value).to_be_bytes());
+    bytes
+}
+
 /// Reverses [`strip`], unless the delta had another value.
 #[must_use]
 pub fn restore(stripped: &Delta, value: Option<&Bytes>) -> Option<Delta> {

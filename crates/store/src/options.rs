@@ -1,7 +1,7 @@
 //! Every setting of a store: unit, default, and why.
 //!
 //! Worst-case memory: `total_memtable_bytes` and a memtable more, `block_cache_bytes`, the row cache,
-//! twice `write_id_table_bytes`, filters and indexes of the tables (about 1.7 bytes a key), and for each
+//! 2.5 times `write_id_table_bytes`, filters and indexes of the tables (about 1.7 bytes a key), and for each
 //! vnode of a keyspace that was ever written about 100 bytes and 50 for each actor of its clock.
 
 use meridian_lsm::{DbOptions, OnDamage, SyncPolicy};

@@ -15,7 +15,8 @@ use crate::key::{Seqno, ValueKind, prefix_of};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
-const STRIPES: usize = 16;
+/// The ends of more would not stay in the CPU's cache.
+const STRIPES: usize = 4;
 
 /// Puts in the order of their arrival.
 #[derive(Default)]

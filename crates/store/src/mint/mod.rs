@@ -5,6 +5,7 @@ pub(crate) mod future_timestamps;
 pub(crate) mod hlc;
 pub(crate) mod receipts;
 pub(crate) mod reservations;
+mod values;
 pub(crate) mod write_ids;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use self::future_timestamps::{PERIOD, SKEW_MS, is_future, stamp_not_below, succe
 use self::hlc::{HlcBounds, MARK_AHEAD_MS, NodeClock};
 use self::receipts::{Receipt, Receipts};
 use self::reservations::{MAX_RESERVED, Reservations};
+use self::values::RecentValues;
 use self::write_ids::{KnownWrite, Name, WriteIds};
 use crate::engine::Engine;
 use crate::engine::counters::Count;
@@ -44,6 +46,7 @@ pub(crate) struct Minter {
     reservations: Reservations,
     write_ids: WriteIds,
     receipts: Receipts,
+    values: RecentValues,
     retries: Count,
     has_unsaved_promise: AtomicBool,
 }
@@ -62,6 +65,7 @@ impl Minter {
         let (reservations, retries, has_unsaved_promise) = Default::default();
         Self {
             receipts: Receipts::new(db.clone(), options, now),
+            values: RecentValues::new(options.write_id_table_bytes / 2),
             db,
             engine,
             actor,
@@ -162,7 +166,7 @@ impl Minter {
             return None;
         }
         let known = self.write_ids.find_any(name, now);
-        if known.is_some() || name.0.is_internal() {
+        if known.as_ref().is_some_and(|it| !it.is_empty()) || name.0.is_internal() {
             return known;
         }
         let stored = self.receipts.find(name, now).unwrap_or_else(|error| {
@@ -171,7 +175,19 @@ impl Minter {
             tracing::error!(%error, restarts, "cannot read the receipt of a write");
             None
         });
-        stored.map(|group| KnownWrite::Group(Arc::new(group)))
+        stored.map(|group| KnownWrite::Group(Arc::new(group))).or(known)
+    }
+
+    /// The delta of a known write of one row. An old or large one needs its `value`.
+    pub(crate) fn delta_of(
+        &self,
+        known: &KnownWrite,
+        id: WriteId,
+        value: Option<&Bytes>,
+    ) -> Option<Delta> {
+        let restore = |value: Option<&Bytes>| known.clone().delta_of(value);
+        let recent = || self.values.find(id).iter().map(Some).chain([None]).find_map(restore);
+        restore(value).or_else(recent)
     }
 
     /// The receipt of a client's write, unless it would add nothing. `reply` may be empty.
@@ -207,13 +223,18 @@ impl Minter {
         value: Option<&Bytes>,
         now: Millis,
     ) -> Option<Delta> {
-        self.earlier_attempt((id?, place.table.def.id, place.token), now)?.delta_of(value)
+        let known = self.earlier_attempt((id?, place.table.def.id, place.token), now)?;
+        self.delta_of(&known, id?, value)
     }
 
     /// Remembers a stored delta for [`Self::earlier_delta`].
     pub(crate) fn remember(&self, id: Option<WriteId>, place: &Place, delta: &Delta, now: Millis) {
-        if let Some(id) = id {
-            self.write_ids.note(id, place.table.def.id, place.token, delta, now);
+        match (id, &delta.entry.value) {
+            (Some(id), _) if id.is_internal() => {
+                self.write_ids.note(id, place.table.def.id, place.token, delta, now);
+            }
+            (Some(id), Some(value)) => self.values.note(id, value),
+            _ => {}
         }
     }
 

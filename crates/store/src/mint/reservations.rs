@@ -22,8 +22,9 @@ use parking_lot::{Mutex, MutexGuard};
 /// again later. The deltas of the largest transaction must fit.
 pub(crate) const MAX_RESERVED: usize = 262_144;
 
-/// Vnodes are spread over this many locks, because every led write holds a dot.
-const STRIPES: usize = 64;
+/// Vnodes are spread over this many locks, because every led or offered write holds a dot. More
+/// would not stay in the CPU's cache.
+const STRIPES: usize = 8;
 
 /// Whose write a dot is for. Not by its write id: a keeper may keep a retry as another write, and
 /// two deltas of one dot would be one name for two things.

@@ -1,5 +1,5 @@
 //! Recent writes by the name that their client gave them: a retry gets the dot of the first try
-//! (rule 11).
+//! (rule 11). A client's plain write is not here, because its receipt has all that a retry needs.
 //!
 //! INVARIANT: an entry is looked up and noted under the lock of its row's vnode, so two tries of
 //! one write never mint twice while the table holds the first.
@@ -38,6 +38,12 @@ impl KnownWrite {
     #[must_use]
     pub fn reply(&self) -> Option<&SavedReply> {
         if let Self::Group(group) = self { group.reply.as_ref() } else { None }
+    }
+
+    /// Whether nothing but its name is known.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self::Group(it)
+            if it.deltas.is_empty() && it.reply.is_none() && it.stripped.is_none())
     }
 
     /// The delta of a write of one row. If its value was not kept, `value` must be that value.
@@ -91,7 +97,7 @@ pub struct SavedReply {
 enum Remembered {
     /// A group without deltas, which is the usual command. It is allocated only for a retry.
     Reply(Option<SavedReply>),
-    /// A lone delta, which is the usual put. Its encoding of this length ends at [`Record::end`].
+    /// A lone delta, which is the usual forwarded put. Its encoding of this length ends at [`Record::end`].
     Encoded(usize),
     Shared(KnownWrite),
 }

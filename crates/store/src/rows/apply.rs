@@ -87,6 +87,8 @@ impl ReplicaWrites<'_> {
         let Some(place) = place else { return self.apply_to_dropped(row, dot) };
         let mut vnode = self.writer.lock_owned(&place.table.vnodes, place.vnode)?;
         let new = self.is_new(&vnode, &place, delta)?;
+        let is_known = |id| self.minter.recall((id, row.table, place.token), now).is_some();
+        let write_id = write_id.filter(|id| new || !is_known(*id));
         vnode.receipt = self.minter.row_receipt(write_id, (&place, delta), now);
         if new {
             if !vnode.closings.is_open() {

@@ -33,7 +33,7 @@ impl Store {
         (id, value): (WriteId, Option<&Bytes>),
         now: Millis,
     ) -> Option<Delta> {
-        self.recall_row(row, id, now)?.delta_of(value)
+        self.owners.minter.delta_of(&self.recall_row(row, id, now)?, id, value)
     }
 
     /// As [`Self::earlier_write`], with the value's fingerprint in its place.
@@ -107,6 +107,9 @@ impl Store {
         let vnodes = self.owners.tables.vnodes_with(row.keyspace, &[row.vnode])?;
         let mut vnode = self.owners.writer.lock_owned(&vnodes, row.vnode)?;
         let name = (id, row.table, self.owners.tables.token(&row.key));
+        if reply.is_empty() && self.owners.minter.recall(name, now).is_some() {
+            return Ok(());
+        }
         vnode.receipt = self.owners.minter.receipt(name, (delta, reply), now);
         vnode.store_receipt()
     }

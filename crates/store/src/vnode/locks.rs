@@ -255,8 +255,6 @@ impl Vnode {
 
 #[derive(Debug)]
 struct Slot {
-    /// [`Standing::to_byte`].
-    standing: AtomicU8,
     /// [`Gate::fence`].
     fence: AtomicU64,
     /// [`Gate::complete`], or [`NOTHING_PROMISED`].
@@ -276,6 +274,8 @@ pub(crate) struct Vnodes {
     count: VnodeCount,
     /// Allocated one by one: a node of a large cluster owns few of all vnodes, and these lie apart.
     slots: Box<[OnceLock<Box<Slot>>]>,
+    /// [`Standing::to_byte`] of each vnode. Together they stay in the CPU's cache, which slots do not.
+    standings: Box<[AtomicU8]>,
     empty: Arc<VnodeClock>,
     published: AtomicU64,
     /// No entry that was there when the store was opened has a higher stamp.
@@ -299,9 +299,24 @@ impl Vnodes {
         fs: Arc<dyn Fs>,
     ) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
+        let unknown = Self::nothing_known().to_byte();
+        let standings = count.vnodes().map(|_| AtomicU8::new(unknown)).collect();
         let (published, suspected) = (AtomicU64::new(0), Mutex::default());
         let (empty, feed, agenda) = (Arc::default(), Arc::new(Feed::new(count)), Arc::default());
-        Self { keyspace, count, slots, empty, published, floor, life, suspected, fs, feed, agenda }
+        Self {
+            keyspace,
+            count,
+            slots,
+            standings,
+            empty,
+            published,
+            floor,
+            life,
+            suspected,
+            fs,
+            feed,
+            agenda,
+        }
     }
 
     pub(crate) const fn count(&self) -> VnodeCount {
@@ -351,7 +366,6 @@ impl Vnodes {
             minted: 0,
         };
         Slot {
-            standing: AtomicU8::new(Self::nothing_known().to_byte()),
             fence: AtomicU64::new(0),
             complete: AtomicU64::new(NOTHING_PROMISED),
             drops: AtomicU64::new(0),
@@ -390,14 +404,13 @@ impl Vnodes {
 
     /// What a vnode is good for: for readers, without its lock.
     pub(crate) fn standing(&self, vnode: VnodeId) -> Standing {
-        self.known_slot(vnode).map_or_else(Self::nothing_known, |slot| {
-            Standing::from_byte(slot.standing.load(Ordering::Acquire))
-        })
+        let byte = self.standings.get(vnode.0 as usize).map(|it| it.load(Ordering::Acquire));
+        byte.map_or_else(Self::nothing_known, Standing::from_byte)
     }
 
     /// Shows readers what a vnode is good for. To be called under its lock.
     pub(crate) fn publish(&self, vnode: VnodeId, standing: Standing) {
-        self.slot(vnode).standing.store(standing.to_byte(), Ordering::Release);
+        self.standings[vnode.0 as usize].store(standing.to_byte(), Ordering::Release);
         self.published.fetch_add(1, Ordering::Release);
         self.feed.vnode_changed(vnode);
     }

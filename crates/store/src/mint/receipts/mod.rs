@@ -18,7 +18,7 @@ use bytes::Bytes;
 use meridian_crdt::{Delta, fingerprint};
 use meridian_lsm::{Compaction, Db, Tiers, Tree, TreeConfig, WriteBatch};
 use meridian_types::Millis;
-use meridian_types::varint::{DecodeError, Reader, put_bytes};
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_vfs::patiently;
 
 use self::key::{KEY_BYTES, Key};
@@ -36,7 +36,8 @@ const LOSS_KEY: &[u8] = &[0];
 /// The size at which a batch of converted receipts is written.
 const CONVERSION_BYTES: usize = 1 << 20;
 
-const MEMTABLE_BYTES: usize = 4 << 20;
+/// Each SSTable costs the lookup of an ID without a time one wait for memory.
+const MEMTABLE_BYTES: usize = 8 << 20;
 
 /// About what a receipt without a reply takes in a memtable.
 const ENTRY_BYTES: usize = 128;
@@ -201,11 +202,12 @@ impl Receipts {
 }
 
 fn encode(delta: Option<&Delta>, reply: &[u8]) -> Vec<u8> {
-    let delta = delta.map(|it| fingerprint::strip(it).to_bytes()).unwrap_or_default();
-    let reply = if reply.len() <= MAX_REPLY_BYTES { reply } else { &[] };
-    let mut value = Vec::with_capacity(delta.len() + reply.len() + 8);
-    put_bytes(&mut value, &delta);
-    put_bytes(&mut value, reply);
+    let mut value = delta.map(fingerprint::stripped_bytes).unwrap_or_default();
+    // The delta's length goes before it, in the same allocation.
+    let length = value.len();
+    put_u64(&mut value, length as u64);
+    value.rotate_left(length);
+    put_bytes(&mut value, if reply.len() <= MAX_REPLY_BYTES { reply } else { &[] });
     value
 }
 
