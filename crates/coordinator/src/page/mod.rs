@@ -55,7 +55,7 @@ pub enum PageEvent {
         /// To whom.
         to: NodeId,
     },
-    /// Time has passed: [`PageMachine::next_wakeup`] is due. Too early does no harm.
+    /// Time has passed: the wakeup of [`PageMachine::round`] is due. Too early does no harm.
     TimePassed,
 }
 

@@ -93,20 +93,20 @@ fn run(
     let (mut actions, mut faults, mut now) = (PageActions::new(), faults, Millis(0));
     let mut machine = PageMachine::start(&plan(cluster, level), request, TIMING, &mut actions);
     let (mut asked, mut answered, mut reply) = (Vec::new(), BTreeSet::new(), None);
-    while !machine.is_done() || !actions.is_empty() {
+    while !machine.round.is_done() || !actions.is_empty() {
         for action in actions.drain(..) {
             match action {
                 PageAction::Read { from, request } => asked.push((from, request)),
                 PageAction::Reply(result) => assert!(reply.replace(result).is_none()),
-                PageAction::Done => assert!(machine.is_done() && reply.is_some()),
+                PageAction::Done => assert!(machine.round.is_done() && reply.is_some()),
             }
         }
-        if machine.is_done() {
+        if machine.round.is_done() {
             break;
         }
         let choice = dice.index(asked.len() + 1);
         let event = if choice == asked.len() {
-            now = machine.next_wakeup().unwrap();
+            now = machine.round.next_wakeup().unwrap();
             PageEvent::TimePassed
         } else {
             let (from, request) = asked.swap_remove(choice);
@@ -127,7 +127,7 @@ fn run(
         };
         machine.step(event, now, &mut actions);
     }
-    assert_eq!(machine.next_wakeup(), None);
+    assert_eq!(machine.round.next_wakeup(), None);
     (reply.unwrap(), answered)
 }
 

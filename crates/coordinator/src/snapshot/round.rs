@@ -1,4 +1,4 @@
-//! One round of a snapshot read: collects the answers of as many replicas as the level requires.
+//! One round of a snapshot or page read: collects the answers of as many replicas as the level requires.
 
 use meridian_types::{ConsistencyLevel, Epoch, Millis, NodeId};
 use smallvec::SmallVec;
@@ -17,9 +17,9 @@ pub type SnapshotAsks = SmallVec<[(NodeId, ReadKind); 4]>;
 /// An input of a [`SnapshotRound`].
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub enum SnapshotEvent {
+pub enum SnapshotEvent<T = KeySnapshot> {
     /// A replica answered.
-    Answered(NodeId, KeySnapshot),
+    Answered(NodeId, T),
     /// A replica refused.
     Refused(NodeId, Refusal),
     /// A replica became unreachable.
@@ -30,25 +30,25 @@ pub enum SnapshotEvent {
 
 /// The end of a round.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RoundResult {
+pub struct RoundResult<T = KeySnapshot> {
     /// The answers, in order of arrival.
-    pub snapshots: Vec<(NodeId, KeySnapshot)>,
+    pub snapshots: Vec<(NodeId, T)>,
     /// Why the answers do not meet the level, if they do not.
     pub failure: Option<Failure>,
 }
 
 /// Asks replicas, replaces those that fail, and hedges once.
 #[derive(Clone, Debug)]
-pub struct SnapshotRound {
+pub struct SnapshotRound<T = KeySnapshot> {
     level: ConsistencyLevel,
     timing: PageTiming,
-    readers: ReadSet,
-    snapshots: Vec<(NodeId, KeySnapshot)>,
+    pub(crate) readers: ReadSet,
+    snapshots: Vec<(NodeId, T)>,
     refusals: Refusals,
     done: bool,
 }
 
-impl SnapshotRound {
+impl<T> SnapshotRound<T> {
     /// Asks the nearest replica for the outcome and the plan's other contacts for digests.
     pub fn start(plan: &ReadPlan, timing: PageTiming, asks: &mut SnapshotAsks) -> Self {
         Self {
@@ -71,10 +71,10 @@ impl SnapshotRound {
     /// Handles an event. Returns the result once, when the round ends.
     pub fn step(
         &mut self,
-        event: SnapshotEvent,
+        event: SnapshotEvent<T>,
         now: Millis,
         asks: &mut SnapshotAsks,
-    ) -> Option<RoundResult> {
+    ) -> Option<RoundResult<T>> {
         if self.done {
             return None;
         }

@@ -57,8 +57,8 @@ impl PageExchange {
     fn step(&mut self, call: Call, event: PageEvent) {
         let (reads, machine) = (&self.coordinator, &mut self.page.machine);
         let now = reads.env.now();
-        if machine.hedge_is_due(now) && !reads.may_hedge(machine.awaited(), now) {
-            machine.postpone_hedge(reads.next_hedge(now));
+        if machine.round.hedge_is_due(now) && !reads.may_hedge(machine.round.awaited(), now) {
+            machine.round.postpone_hedge(reads.next_hedge(now));
         }
         let mut actions = PageActions::new();
         machine.step(event, now, &mut actions);
@@ -93,7 +93,7 @@ impl PageExchange {
             actions = next;
         }
         let Running { machine, scheduled, .. } = page;
-        reads.rpc.after_step(call, machine.is_done(), machine.next_wakeup(), scheduled);
+        reads.rpc.after_step(call, machine.round.is_done(), machine.round.next_wakeup(), scheduled);
     }
 }
 
