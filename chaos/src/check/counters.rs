@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_crdt::Dot;
+use meridian_types::ConsistencyLevel;
 
 use super::{Invariant, Report, Violation};
 use crate::history::{Answer, Final, Need, Observation, Oracle, Try, What, Write};
@@ -113,12 +114,13 @@ fn must_apply_once(oracle: &Oracle, write: &Write) -> bool {
     let by_dc = oracle.setting().replicas_by_dc(write.key);
     let local = by_dc.get(&first.dc).copied().unwrap_or(0);
     let remote = by_dc.values().sum::<usize>() - local;
-    let has_local_majority = |one: &Try| {
+    let is_recognisable = |one: &Try| {
         let need = Need::of(one.level, one.dc, &by_dc);
         let here = need.in_dc.get(&one.dc).copied().unwrap_or(0);
-        one.dc == first.dc && 2 * here.max(need.total.saturating_sub(remote)) > local
+        let has_home = [first.level, one.level] == [ConsistencyLevel::Quorum; 2];
+        one.dc == first.dc && (has_home || 2 * here.max(need.total.saturating_sub(remote)) > local)
     };
-    if !write.tries.iter().all(has_local_majority) {
+    if !write.tries.iter().all(is_recognisable) {
         return false;
     }
     let is_lost_somewhere = |dot: &Dot| {

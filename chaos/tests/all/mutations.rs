@@ -148,6 +148,9 @@ caught! {
         AckBatchBeforeLog by Batches within 5, first 1;
         ForgetBatchLog by Liveness within 5, first 3;
     }
+    aimed homes {
+        IgnoreHomes by Counters within 10, first 2;
+    }
     aimed hops {
         IgnoreSession by Sessions within 5, first 1;
         SessionWithoutWrites by Sessions within 5, first 1;

@@ -12,8 +12,12 @@ use std::collections::BTreeMap;
 
 use meridian_crdt::{Actor, Dot};
 use meridian_types::{Epoch, Hlc, Mutation, NodeId, RowKey, WriteId, broken};
+use smallvec::SmallVec;
 
 use crate::dedup::{Holders, Lookup, Report};
+
+/// The incarnations that may accept an offer.
+pub type Witnesses = SmallVec<[Actor; 2]>;
 
 /// One attempt to have a replica mint a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +29,7 @@ pub struct WriteAttempt {
     /// Rises with each attempt of the coordinator.
     pub sent: Hlc,
     /// Only these incarnations may accept the offer, so a fence need not outlive its incarnation.
-    pub witnesses: Vec<Actor>,
+    pub witnesses: Witnesses,
 }
 
 /// Asks a witness to refuse an attempt, and whether it has the write already.
@@ -109,7 +113,7 @@ mod tests {
     }
 
     fn attempt(minter: u32, sent: u64) -> WriteAttempt {
-        let witnesses = vec![actor(0), actor(1)];
+        let witnesses = Witnesses::from_buf([actor(0), actor(1)]);
         WriteAttempt { coordinator: NodeId(9), minter: NodeId(minter), sent: Hlc(sent), witnesses }
     }
 

@@ -175,6 +175,8 @@ pub enum Mutation {
     ForgetEmptyWrites,
     /// An offer whose minter and witness are no majority waits for the pledges of one.
     IgnorePledges,
+    /// All attempts of a client's write at QUORUM run in the datacenter that a majority has chosen.
+    IgnoreHomes,
 }
 
 #[cfg(debug_assertions)]

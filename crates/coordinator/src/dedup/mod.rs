@@ -19,11 +19,14 @@
 //! | An offer | A majority | A replica works on one attempt at a time, and keeps its [`Pledge`] |
 //! | A withdrawn offer | Any witness | [`Fences`](crate::offer::Fences) |
 //! | A vote | A majority | The [`Ledger`](crate::leadership::Ledger) |
-//! | The batchlog | A majority | The logged [`Attempts`](crate::batch::Attempts) |
+//! | The batchlog | A majority | The [`Attempts`](crate::batch::Attempts) of nodes that every attempt meets |
 //! | Paxos | The register, and then a majority | A decision of the register |
-//! | QUORUM, after a local outage | A majority of all replicas | That of the ordering |
 //! | A restore | The node that got the batch | One attempt runs at a time |
+//!
+//! Those majorities belong to one datacenter. At QUORUM, [`HomeVotes`] keep all attempts of an offer
+//! or a vote in the same one ([`Mutation::IgnoreHomes`]).
 
+mod home;
 #[cfg(test)]
 mod model;
 
@@ -31,6 +34,7 @@ use meridian_crdt::Dot;
 use meridian_types::{Hlc, Millis, Mutation, NodeId, WriteId, broken};
 use smallvec::SmallVec;
 
+pub use self::home::HomeVotes;
 use crate::leadership::Electorate;
 
 /// How long a client may repeat a write, in milliseconds.

@@ -135,7 +135,7 @@ impl Electorate {
     /// The acceptors of a register, which may be in several datacenters.
     #[must_use]
     pub fn among(acceptors: &[NodeId]) -> Self {
-        Self { owners: acceptors.into(), target: SmallVec::new() }
+        Self::nested(acceptors, &[])
     }
 
     /// Whether `node` is the only voter.

@@ -7,7 +7,7 @@ use meridian_command::Transaction;
 use meridian_crdt::{Context, Delta, Dot, LiveEntry, VnodeClock};
 use meridian_service::TransactionOutcome;
 use meridian_types::{
-    ConsistencyLevel, Epoch, KeyspaceId, ReadClass, RowKey, TableId, VnodeId, WriteId,
+    ConsistencyLevel, DcId, Epoch, KeyspaceId, ReadClass, RowKey, TableId, VnodeId, WriteId,
 };
 
 use super::{Acceptor, Ledger, Submission, Term, Vote};
@@ -45,6 +45,8 @@ pub struct Probe {
     /// A transaction that the replica tries on this table without storing anything, to find
     /// [`ProbeReply::entries`].
     pub trial: Option<(TableId, Arc<Transaction>)>,
+    /// The [home](crate::dedup::HomeVotes) that the sender proposes for the command.
+    pub home: Option<DcId>,
 }
 
 impl Probe {
@@ -55,7 +57,17 @@ impl Probe {
         class: ReadClass,
         epoch: Epoch,
     ) -> Self {
-        Self { keyspace, vnode, class, epoch, term: None, command: None, needs: None, trial: None }
+        Self {
+            keyspace,
+            vnode,
+            class,
+            epoch,
+            term: None,
+            command: None,
+            needs: None,
+            trial: None,
+            home: None,
+        }
     }
 }
 
@@ -81,6 +93,8 @@ pub struct Promise {
     pub memory_ms: u64,
     /// Whether it may have lost the receipt of the probe's command, whose ID is a client's.
     pub may_lack_receipt: bool,
+    /// The first home that was proposed to it for that command, if the probe has proposed one.
+    pub home: Option<DcId>,
 }
 
 /// An earlier attempt of a command.

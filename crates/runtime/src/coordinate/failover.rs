@@ -33,20 +33,6 @@ const FAILOVER_PAUSES_MS: Range<u64> = 1..1_024;
 /// Nodes in the order in which they are tried.
 pub(crate) type Candidates = SmallVec<[NodeId; 4]>;
 
-/// The nodes that may execute a command.
-#[derive(Default)]
-pub(crate) struct Route {
-    pub(crate) candidates: Candidates,
-    /// Replicas in other datacenters. Only a lagging session justifies that round trip.
-    pub(crate) distant: Vec<NodeId>,
-}
-
-impl From<Candidates> for Route {
-    fn from(candidates: Candidates) -> Self {
-        Self { candidates, distant: Vec::new() }
-    }
-}
-
 /// The submissions of a command that may have taken effect, and that the next one must fence.
 #[derive(Clone, Copy)]
 pub(crate) struct Doubt {
@@ -140,20 +126,18 @@ impl RetryRule {
 pub(crate) async fn fail_over<'a, T, E: Into<Settled>, F: Future<Output = Result<T, E>>>(
     (env, cluster): (&Env, &ClusterView),
     (budget, table, level): (Budget, &'a Arc<TableRef>, ConsistencyLevel),
-    route: impl Fn(&Arc<TableRef>) -> Result<Route, RequestError>,
+    route: impl Fn(&Arc<TableRef>) -> Result<Candidates, RequestError>,
     attempt: impl Fn(ReplicaAttempt<'a>) -> F,
 ) -> Result<T, RequestError> {
     let mut retry = RetryRule { pauses_ms: FAILOVER_PAUSES_MS, ..RetryRule::new(budget) };
     let (mut table, mut doubt) = (Cow::Borrowed(table), None);
     loop {
-        let (Route { candidates, distant }, mut last) = match route(&table) {
+        let (candidates, mut last) = match route(&table) {
             Ok(route) => (route, Settled::from(RequestError::Stopping)),
-            Err(error) => (Route::default(), Settled::from(error)),
+            Err(error) => (Candidates::new(), Settled::from(error)),
         };
-        for (tried, &node) in candidates.iter().chain(&distant).enumerate() {
-            let is_behind = matches!(last.error, RequestError::SessionBehind { .. });
-            let is_late = tried > 0 && budget.left(env.now()).timeout.is_zero();
-            if is_late || tried >= candidates.len() && !is_behind {
+        for (tried, &node) in candidates.iter().enumerate() {
+            if tried > 0 && budget.left(env.now()).timeout.is_zero() {
                 break;
             }
             let is_last = tried + 1 == candidates.len();

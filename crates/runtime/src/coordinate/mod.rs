@@ -14,7 +14,7 @@ mod running;
 mod session;
 
 pub(crate) use failover::{
-    Candidates, Doubt, ReplicaAttempt, RetryRule, Route, Settled, another_may_accept, fail_over,
+    Candidates, Doubt, ReplicaAttempt, RetryRule, Settled, another_may_accept, fail_over,
 };
 pub(crate) use functions::Merger;
 pub(crate) use read::{DivergedKeys, KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};

@@ -4,6 +4,7 @@ use meridian_service::RequestError;
 use meridian_types::{ConsistencyLevel, Millis, RequestId};
 use tokio::sync::oneshot;
 
+use crate::env::failure;
 use crate::net::Awaited;
 
 /// A running machine and the channel for its result.
@@ -81,9 +82,6 @@ impl<T> Waiting<Result<T, RequestError>> {
     /// other replicas may have the write.
     pub(crate) async fn written(self, level: ConsistencyLevel) -> Result<T, RequestError> {
         let Self::For(reply) = self else { return self.answer().await };
-        reply.await.unwrap_or_else(|_ended| {
-            let why = "the node stopped".to_owned();
-            Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
-        })
+        reply.await.unwrap_or_else(|_ended| Err(failure(level, "the node stopped", true)))
     }
 }

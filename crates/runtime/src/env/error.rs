@@ -1,4 +1,4 @@
-//! Errors of starting and stopping a node, and of invalid requests.
+//! Errors of starting and stopping a node, and of requests.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use meridian_service::RequestError;
 use meridian_store::{BatchError, HintError, RegisterError, StoreError};
 use meridian_topology::TopologyError;
 use meridian_transport::TransportError;
-use meridian_types::NodeId;
+use meridian_types::{ConsistencyLevel, NodeId};
 
 /// The node did not start. Its data is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -67,4 +67,13 @@ pub enum StopError {
 /// The error for an invalid argument of a request.
 pub(crate) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
     RequestError::InvalidArgument { what, why: why.to_string() }
+}
+
+/// The error of a request that did not complete. `may_apply` makes its effect unknown.
+pub(crate) fn failure(
+    level: ConsistencyLevel,
+    why: impl ToString,
+    may_apply: bool,
+) -> RequestError {
+    RequestError::Failed { level, acks: Vec::new(), why: why.to_string(), write: may_apply }
 }

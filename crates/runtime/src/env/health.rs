@@ -12,46 +12,43 @@ use super::Env;
 /// How long the health page shows a full disk after the last write that it refused.
 const FULL_SHOWN_MS: u64 = 10_000;
 
-/// An error of the hint log, the batchlog or the Paxos state.
-pub(crate) trait StorageFailure: std::fmt::Display {
-    fn is_disk_full(&self) -> bool;
+/// An error of the store, the hint log, the batchlog or the Paxos state.
+pub(crate) trait StorageFailure {
+    fn note_in(&self, health: &Health);
 }
 
-impl StorageFailure for HintError {
-    fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Metadata(cause) if cause.is_disk_full())
+impl StorageFailure for StoreError {
+    fn note_in(&self, health: &Health) {
+        health.note_storage_error(self);
     }
 }
 
-impl StorageFailure for BatchError {
-    fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Metadata(cause) if cause.is_disk_full())
-    }
+macro_rules! metadata_failures {
+    ($($error:ty)*) => {$(
+        impl StorageFailure for $error {
+            fn note_in(&self, health: &Health) {
+                let is_full = matches!(self, Self::Metadata(cause) if cause.is_disk_full());
+                health.note(self.to_string(), is_full);
+            }
+        }
+    )*};
 }
 
-impl StorageFailure for RegisterError {
-    fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Metadata(cause) if cause.is_disk_full())
-    }
-}
+metadata_failures!(HintError BatchError RegisterError);
 
 /// Records storage failures for the health page.
 pub(crate) struct Health {
-    env: Arc<Env>,
-    store: Store,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
     /// The first lasting failure.
-    failure: Mutex<Option<String>>,
+    pub(crate) failure: Mutex<Option<String>>,
     /// The last write that a full disk refused.
-    disk_full: Mutex<Option<(Millis, String)>>,
+    pub(crate) disk_full: Mutex<Option<(Millis, String)>>,
 }
 
 impl Health {
     /// How the description of a failure begins if freeing space ends it.
     pub(crate) const DISK_FULL: &str = "out of disk space";
-
-    pub(crate) fn new(env: Arc<Env>, store: Store) -> Self {
-        Self { failure: Mutex::default(), disk_full: Mutex::default(), env, store }
-    }
 
     pub(crate) fn first_failure(&self) -> Option<String> {
         self.store.must_stop().or_else(|| self.failure()).or_else(|| self.store.metadata_failure())
@@ -64,22 +61,37 @@ impl Health {
             return;
         }
         tracing::error!(%error, "storage error");
-        if error.is_for_want_of_room() {
-            *self.disk_full.lock() = Some((self.env.now(), error.to_string()));
-            return;
-        }
-        self.note_failure(error.to_string());
-        if let Err(why) = self.store.note_damage(error) {
+        self.note(error.to_string(), error.is_for_want_of_room());
+        if !error.is_for_want_of_room()
+            && let Err(why) = self.store.note_damage(error)
+        {
             tracing::error!(%why, "cannot record the corruption for recovery at the next start");
         }
     }
 
-    /// As [`Self::note_storage_error`], for hints, the batchlog and Paxos state.
-    pub(crate) fn note_storage_failure(&self, error: &impl StorageFailure) {
-        match error.is_disk_full() {
-            true => *self.disk_full.lock() = Some((self.env.now(), error.to_string())),
-            false => self.note_failure(error.to_string()),
+    /// The value of a storage operation. Its error is recorded.
+    pub(crate) fn check<T>(&self, result: Result<T, impl StorageFailure>) -> Option<T> {
+        result.inspect_err(|error| error.note_in(self)).ok()
+    }
+
+    /// As [`Self::check`], for a job that the end of the node may have aborted.
+    pub(crate) fn check_job<T, A>(
+        &self,
+        job: Result<Result<T, impl StorageFailure>, A>,
+    ) -> Option<T> {
+        self.check(job.ok()?)
+    }
+
+    fn note(&self, what: String, is_disk_full: bool) {
+        match is_disk_full {
+            true => *self.disk_full.lock() = Some((self.env.now(), what)),
+            false => self.note_failure(what),
         }
+    }
+
+    /// As [`Self::note_storage_error`], for any storage.
+    pub(crate) fn note_storage_failure(&self, error: &impl StorageFailure) {
+        error.note_in(self);
     }
 
     /// Keeps the first failure for the health page.

@@ -150,20 +150,13 @@ impl Handoff {
         let asked: Vec<(HintId, Vec<VnodeDot>)> = asked.map(dots_of).collect();
         let dots = asked.iter().flat_map(|(_, dots)| dots).copied();
         let holds = ReplicaRequest::Holds(dots.collect());
-        match self
-            .rpc
-            .ask(target, Class::Background, None, PeerBody::Request(holds), HOLDS_TIMEOUT_MS)
-            .await
-        {
-            Ok(PeerBody::Reply(ReplicaReply::Held(held))) => {
-                let mut held = held.into_iter();
-                let is_held = |(_, dots): &&(HintId, Vec<VnodeDot>)| {
-                    dots.iter().filter(|_| held.next() != Some(true)).count() == 0
-                };
-                Some(asked.iter().filter(is_held).map(|(id, _)| *id).collect())
-            }
-            Ok(_) | Err(_) => is_near.then(Vec::new),
-        }
+        let reply = self.rpc.request((target, Class::Background), None, holds, HOLDS_TIMEOUT_MS);
+        let Ok(ReplicaReply::Held(held)) = reply.await else { return is_near.then(Vec::new) };
+        let mut held = held.into_iter();
+        let is_held = |(_, dots): &&(HintId, Vec<VnodeDot>)| {
+            dots.iter().filter(|_| held.next() != Some(true)).count() == 0
+        };
+        Some(asked.iter().filter(is_held).map(|(id, _)| *id).collect())
     }
 
     /// Sends a hint, and reports the result to the control plane.

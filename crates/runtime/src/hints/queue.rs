@@ -236,9 +236,7 @@ impl Hints {
     pub(crate) async fn maintain(self: Arc<Self>) {
         loop {
             self.env.pause(MAINTAIN_EVERY_MS).await;
-            if let Ok(Err(error)) = self.off_thread(|this| this.log.maintain()).await {
-                self.health.note_storage_failure(&error);
-            }
+            self.health.check_job(self.off_thread(|this| this.log.maintain()).await);
             self.report_undelivered();
         }
     }

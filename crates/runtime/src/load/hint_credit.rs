@@ -19,11 +19,13 @@ const PAUSE_PERMILLE: u64 = 800;
 /// The credit in force.
 pub(crate) struct HintCredit(AtomicU32);
 
-impl HintCredit {
-    pub(crate) fn new() -> Self {
+impl Default for HintCredit {
+    fn default() -> Self {
         Self(AtomicU32::new(credit(0, 0)))
     }
+}
 
+impl HintCredit {
     pub(crate) fn get(&self) -> u32 {
         self.0.load(Ordering::Relaxed)
     }
@@ -71,7 +73,7 @@ mod tests {
 
     #[test]
     fn an_idle_node_bears_a_window_and_a_stalled_one_nothing() {
-        let bears = HintCredit::new();
+        let bears = HintCredit::default();
         assert_eq!(bears.get() as usize, HINT_WINDOW);
         let mut before = bears.get();
         for load in (0..=1000).step_by(50) {

@@ -7,7 +7,7 @@ use meridian_service::RequestError;
 use meridian_types::{ConsistencyLevel, Hlc, Millis};
 
 use super::Budget;
-use crate::env::Env;
+use crate::env::{Env, failure};
 
 /// How long a node needs after a pause to read what has waited in its sockets.
 const BACKLOG_MS: u64 = 500;
@@ -58,12 +58,7 @@ pub(crate) fn check(
     level: ConsistencyLevel,
 ) -> Result<(), RequestError> {
     if budget.is_interrupted(|| env.resumed()) {
-        return Err(RequestError::Failed {
-            level,
-            acks: Vec::new(),
-            why: REASON.to_owned(),
-            write: false,
-        });
+        return Err(failure(level, REASON, false));
     }
     Ok(())
 }

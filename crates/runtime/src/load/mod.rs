@@ -51,50 +51,24 @@ pub(crate) struct StorageLoad {
 
 /// Admits client requests and throttles background work.
 pub(crate) struct Load {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) admission: Admission,
-    brake: Brake,
+    pub(crate) brake: Brake,
     pub(crate) hedges: HedgeBudget,
     pub(crate) repair_budget: RepairBudget,
-    peer_limits: PeerLimits,
+    pub(crate) peer_limits: PeerLimits,
     pub(crate) shares: Shares,
     pub(crate) rate_limits: RateLimits,
-    hint_credit: HintCredit,
+    pub(crate) hint_credit: HintCredit,
     /// Peers hold back hints until this monotonic time, while anti-entropy pulls the same rows.
-    hints_paused_until: AtomicU64,
+    pub(crate) hints_paused_until: AtomicU64,
     /// Bytes of foreground messages received from peers.
-    foreground_bytes: AtomicU64,
-    storage: Mutex<StorageLoad>,
+    pub(crate) foreground_bytes: AtomicU64,
+    pub(crate) storage: Mutex<StorageLoad>,
 }
 
 impl Load {
-    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
-        Self {
-            admission: Admission::default(),
-            brake: Brake::default(),
-            hedges: HedgeBudget::default(),
-            repair_budget: RepairBudget::new(env.now()),
-            peer_limits: PeerLimits::default(),
-            shares: Shares::default(),
-            rate_limits: RateLimits::default(),
-            hint_credit: HintCredit::new(),
-            hints_paused_until: AtomicU64::new(0),
-            foreground_bytes: AtomicU64::new(0),
-            storage: Mutex::default(),
-            env,
-            cluster,
-        }
-    }
-
-    pub(crate) fn brake(&self) -> &Brake {
-        &self.brake
-    }
-
-    pub(crate) fn peer_limits(&self) -> &PeerLimits {
-        &self.peer_limits
-    }
-
     /// Samples timer lag and throughput while the node has requests.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {

@@ -11,35 +11,25 @@ const REPAIRS_A_SECOND: u64 = 64;
 const REPAIR_BURST: u64 = 256;
 
 /// A token bucket of repairs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RepairBudget(Mutex<Bucket>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Bucket {
     /// In thousandths of a repair.
-    left: u64,
+    spent: u64,
     at: Millis,
 }
 
 impl RepairBudget {
-    /// Creates a full bucket.
-    pub(crate) fn new(now: Millis) -> Self {
-        Self(Mutex::new(Bucket { left: REPAIR_BURST * 1_000, at: now }))
-    }
-
     /// Whether there is room for one more.
     pub(crate) fn take(&self, now: Millis) -> bool {
         let mut bucket = self.0.lock();
         let refill = now.since(bucket.at).saturating_mul(REPAIRS_A_SECOND);
-        bucket.left = bucket.left.saturating_add(refill).min(REPAIR_BURST * 1_000);
-        bucket.at = bucket.at.max(now);
-        match bucket.left.checked_sub(1_000) {
-            Some(left) => {
-                bucket.left = left;
-                true
-            }
-            None => false,
-        }
+        (bucket.spent, bucket.at) = (bucket.spent.saturating_sub(refill), bucket.at.max(now));
+        let has_room = bucket.spent + 1_000 <= REPAIR_BURST * 1_000;
+        bucket.spent += u64::from(has_room) * 1_000;
+        has_room
     }
 }
 
@@ -49,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_burst_and_then_a_steady_rate() {
-        let budget = RepairBudget::new(Millis(1_000));
+        let budget = RepairBudget::default();
         let taken = |now: u64| (0..1_000).filter(|_| budget.take(Millis(now))).count() as u64;
         assert_eq!(taken(1_000), REPAIR_BURST);
         assert_eq!(taken(1_500), REPAIRS_A_SECOND / 2);

@@ -13,7 +13,7 @@ use meridian_types::{ConsistencyLevel, DcId, KeyspaceDef, KeyspaceId, NodeId, Wr
 use meridian_wire::replica::PeerBody;
 
 use crate::cluster::{ClusterView, KeyspaceView, KnownLayouts};
-use crate::env::Env;
+use crate::env::{Env, failure};
 use crate::net::Rpc;
 use crate::paxos::{DecideError, LayoutChain};
 
@@ -89,12 +89,7 @@ impl TopologyChanges {
             } else {
                 self.ask_to_begin(dc, id, replicas).await
             };
-            begun.map_err(|why| RequestError::Failed {
-                level: ConsistencyLevel::EachQuorum,
-                acks: Vec::new(),
-                why,
-                write: false,
-            })?;
+            begun.map_err(|why| failure(ConsistencyLevel::EachQuorum, why, false))?;
         }
         Ok(())
     }

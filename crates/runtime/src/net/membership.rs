@@ -47,13 +47,7 @@ impl Gossiper {
     /// Sends a gossip message. Gossip tolerates loss, so a refused message is dropped.
     pub(crate) fn send_gossip(&self, to: NodeId, message: Message) {
         let message = encode(0, None, PeerBody::Gossip(message));
-        if let Err(why) = self.rpc.send(to, Class::Control, message) {
-            tracing::trace!(
-                peer = self.cluster.name_of(to),
-                ?why,
-                "cannot send gossip to the peer"
-            );
-        }
+        self.rpc.tell(to, Class::Control, message, "gossip");
     }
 
     /// Publishes the control plane's view of the peers to request planning, `status` and the

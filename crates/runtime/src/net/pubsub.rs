@@ -122,13 +122,7 @@ impl PubSub {
         for peer in self.peers() {
             let body = || PeerBody::Published(said.clone());
             let message = message.get_or_insert_with(|| encode(0, None, body()));
-            if let Err(why) = self.rpc.send(peer, Class::Foreground, message.clone()) {
-                tracing::debug!(
-                    peer = self.cluster.name_of(peer),
-                    ?why,
-                    "cannot forward a published message to the peer"
-                );
-            }
+            self.rpc.tell(peer, Class::Foreground, message.clone(), "a published message");
         }
     }
 }

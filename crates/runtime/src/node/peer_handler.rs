@@ -109,6 +109,7 @@ fn table_of(request: &ReplicaRequest) -> Option<TableId> {
         }
         ReplicaRequest::Snapshot(read) => Some(read.table),
         ReplicaRequest::Page(page) => Some(page.table),
+        ReplicaRequest::Probe(probe) => Some(probe.home.and(probe.command.as_ref())?.0),
         _ => None,
     }
 }
@@ -186,7 +187,7 @@ impl PeerHandler {
     /// Holds a reply until this node has the sender's catalog, which may change what its rows read as.
     fn answer_after_catalog(self: &Arc<Self>, sender: Caller, mark: u32, reply: ReplicaReply) {
         let Caller { node, call, .. } = sender;
-        let permit = self.load.peer_limits().forwarded.try_claim(holder_of(node), 1).ok();
+        let permit = self.load.peer_limits.forwarded.try_claim(holder_of(node), 1).ok();
         self.spawn(move |this| async move {
             let reply = match permit.is_some() && this.catalog_sync.cover(node, mark, call).await {
                 true => reply,
@@ -307,8 +308,7 @@ impl PeerHandler {
         // A node that has just joined can get requests before it knows any table.
         let is_news = |table| self.store.table(table).is_none() && !self.store.is_dropped(table);
         if table_of(&request).is_some_and(is_news)
-            && let Ok(permit) =
-                self.load.peer_limits().forwarded.try_claim(holder_of(caller.node), 1)
+            && let Ok(permit) = self.load.peer_limits.forwarded.try_claim(holder_of(caller.node), 1)
         {
             return self.spawn(move |this| async move {
                 this.catalog_sync.compare_catalog(caller.node).await;
@@ -431,7 +431,7 @@ impl PeerHandler {
         caller: Caller,
         serve: impl FnOnce(Arc<Self>, CallContext) -> F + Send + 'static,
     ) {
-        let Ok(permit) = self.load.peer_limits().forwarded.try_claim(holder_of(caller.node), 1)
+        let Ok(permit) = self.load.peer_limits.forwarded.try_claim(holder_of(caller.node), 1)
         else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };

@@ -43,8 +43,8 @@ use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
     AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
-    Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
-    LoggedWrites, LongContexts, Offers, PartialContexts, PendingWrites, Planner, Prober,
+    Folder, Follower, HoldResolver, Homes, IntentCalls, Intents, LeaderRouter, Leadership,
+    LedWrites, LoggedWrites, LongContexts, Offers, PartialContexts, PendingWrites, Planner, Prober,
     PutContexts, Receipts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches,
     SerialOps, SerialUpkeep, SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator,
     WriteCoordinator,
@@ -163,7 +163,7 @@ impl Subsystems {
             attempts keeping });
         let intent_calls = Arc::new(IntentCalls::default());
 
-        let health = build!(Health: env store);
+        let health = build!(Health { env store; failure disk_full });
 
         let removals = Removals::open(registers.clone())?;
         let cluster = build!(ClusterView: env store; topology, layouts, peers, protocol, removals);
@@ -178,7 +178,8 @@ impl Subsystems {
         let is_first_start = opened.first;
         let identity_check = build!(IdentityCheck { env store cluster rpc is_first_start });
 
-        let load = build!(Load: env cluster);
+        let load = build!(Load { env cluster; admission brake hedges repair_budget peer_limits shares
+            rate_limits hint_credit hints_paused_until foreground_bytes storage });
 
         let replica = build!(Replica: env store health cluster rounds);
         let evaluator = build!(Evaluator: env store replica);
@@ -241,7 +242,8 @@ impl Subsystems {
             votes prober sequencer });
         let offers = build!(Offers { env store cluster rpc load replica witness layout_chain
             writes = write_coordinator });
-        let receipts = build!(Receipts { env cluster rpc replica votes });
+        let receipts = build!(Receipts { env store cluster rpc replica votes });
+        let homes = build!(Homes { env cluster rpc receipts });
         let leaders = build!(LeaderRouter { env cluster rpc replica; last_sent });
         let snapshots = build!(SnapshotReads { env store cluster rpc load replica evaluator catch_up
             layout_chain coordinator = read_coordinator });
@@ -257,7 +259,7 @@ impl Subsystems {
         let stager = build!(Stager { env store health cluster load replica evaluator
             write_coordinator leadership pending replicated = parts; parts added memory });
         let staged = build!(StagedBatches { env store cluster rpc load leaders batches stager
-            receipts });
+            homes });
 
         let l2 = build!(L2: env store cluster read_coordinator; cache);
 
@@ -293,8 +295,8 @@ impl Subsystems {
         let rows = build!(RowEvaluator { env store replica resolver row_reader sibling_caps
             put_contexts });
         let drain = build!(Drain { env; running busy_until });
-        let direct =
-            build!(DirectWrites { env load replica write_coordinator offers leaders rows });
+        let direct = build!(DirectWrites { env store cluster load replica catch_up write_coordinator
+                offers leaders rows });
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
         let partial = build!(PartialContexts { env store replica resolver read_coordinator });
@@ -302,10 +304,10 @@ impl Subsystems {
         let committer =
             build!(Committer { drain folder partial long direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
-            serial committer receipts });
+            serial committer homes });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
-        let atomic = build!(AtomicBatches { env store cluster batches staged l2 resolver row_reader
-            sibling_caps partial planner rows serial = serial_batches });
+        let atomic = build!(AtomicBatches { env store cluster batches staged homes l2 resolver
+            row_reader sibling_caps partial planner rows serial = serial_batches });
         let validator = build!(Validator { env cluster merger });
         let disk = Arc::clone(&replica.disk);
         let path = build!(RequestPath { env cluster load resolver planner validator dispatcher

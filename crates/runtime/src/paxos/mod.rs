@@ -12,6 +12,7 @@ mod catalog_sync;
 mod cell;
 mod claim;
 mod decision;
+mod founding;
 mod key;
 mod layouts;
 mod learner;

@@ -77,9 +77,7 @@ impl TableModes {
     ) -> Self {
         let (marks, heard) = <_>::default();
         let this = Self { marks, heard, env, registers, health, cluster };
-        if let Err(error) = this.load() {
-            this.health.note_storage_failure(&error);
-        }
+        this.health.check(this.load());
         this
     }
 
@@ -165,9 +163,7 @@ impl TableModes {
             self.block(move |this| {
                 let store =
                     |(table, mode): &(_, Mode)| this.registers.mark_table(*table, *mode as u8);
-                if let Err(error) = news.iter().try_for_each(store) {
-                    this.health.note_storage_failure(&error);
-                }
+                this.health.check(news.iter().try_for_each(store));
             });
         }
         self.heard.write().extend(peers);

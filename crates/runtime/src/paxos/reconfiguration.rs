@@ -91,14 +91,7 @@ impl Reconfiguration {
         let noted = self.off_thread(move |this| {
             latest.iter().try_for_each(|(of, founding)| this.note_acceptors(*of, founding))
         });
-        match noted.await {
-            Ok(Ok(())) => true,
-            Ok(Err(error)) => {
-                self.health.note_storage_failure(&error);
-                false
-            }
-            Err(_aborted) => false,
-        }
+        self.health.check_job(noted.await).is_some()
     }
 
     /// Whether this node stores any Paxos state of a vnode. Waits for the disk.
@@ -172,9 +165,7 @@ impl Reconfiguration {
                 self.env.pause(AGAIN_MS).await;
             }
             let forgotten = self.off_thread(move |this| this.registers.forget(of.kept())).await;
-            if let Ok(Err(error)) = forgotten {
-                self.health.note_storage_failure(&error);
-            }
+            self.health.check_job(forgotten);
         }
         true
     }

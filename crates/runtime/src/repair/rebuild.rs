@@ -179,8 +179,7 @@ impl Rebuilder {
                 }
             }
             let others = |vnode| this.rebuild_state.other_replicas(keyspace, vnode);
-            if let Err(error) = this.store.compared(keyspace, &shown, &others) {
-                this.health.note_storage_error(&error);
+            if this.health.check(this.store.compared(keyspace, &shown, &others)).is_none() {
                 unsettled.extend(shown.keys());
             }
             this.rebuild_state.report_missing(keyspace, &shown.into_keys().collect::<Vec<_>>());

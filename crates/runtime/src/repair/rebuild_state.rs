@@ -176,13 +176,8 @@ impl RebuildState {
                 return Some(((*vnode, None), false));
             }
             let others = self.other_replicas(keyspace, *vnode);
-            match self.store.progress(keyspace, *vnode, &others) {
-                Ok(progress) => Some(((*vnode, self.lack(keyspace, *vnode, progress)), true)),
-                Err(error) => {
-                    self.health.note_storage_error(&error);
-                    None
-                }
-            }
+            let progress = self.health.check(self.store.progress(keyspace, *vnode, &others))?;
+            Some(((*vnode, self.lack(keyspace, *vnode, progress)), true))
         };
         let has_changed = self.cluster.has_changed(keyspace);
         self.reports.tell(

@@ -264,10 +264,7 @@ impl ActorRetirement {
         };
         match served {
             Ok(lives) => RepairReply::Lives(lives),
-            Err(error) => {
-                self.health.note_storage_error(&error);
-                RepairReply::Refused(error.to_string())
-            }
+            Err(error) => self.health.refuse_repair(&error),
         }
     }
 }

@@ -48,8 +48,7 @@ impl RepairServer {
     }
 
     pub(crate) fn repair_asked(self: &Arc<Self>, caller: Caller, request: RepairRequest) {
-        let Ok(permit) = self.load.peer_limits().repairs.try_claim(holder_of(caller.node), 1)
-        else {
+        let Ok(permit) = self.load.peer_limits.repairs.try_claim(holder_of(caller.node), 1) else {
             let refused = RepairReply::Refused("overloaded".to_owned());
             return self.rpc.send_back(caller, PeerBody::RepairReply(refused));
         };

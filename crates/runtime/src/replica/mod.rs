@@ -35,7 +35,7 @@ use meridian_topology::Gate;
 use meridian_types::{ConsistencyLevel, Epoch, RowKey, WriteId};
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, invalid, spawner};
+use crate::env::{Env, Health, failure, invalid, spawner};
 use crate::net::Rounds;
 use votes::UnappliedParts;
 
@@ -132,9 +132,7 @@ impl Replica {
         write: (&RowKey, WriteId),
         content: (Option<&Delta>, &[u8]),
     ) {
-        if let Err(error) = self.store.store_receipt(write, content, self.env.wall()) {
-            self.health.note_storage_error(&error);
-        }
+        self.health.check(self.store.store_receipt(write, content, self.env.wall()));
     }
 
     /// Leaves a command to the other replicas while the disk is full, before this one starts a term
@@ -167,8 +165,7 @@ impl Replica {
             (_, Refusal::Storage(why)) => RequestError::Storage { why, effect: Effect::NotApplied },
             (_, refusal) => {
                 let node = self.cluster.own_name();
-                let why = format!("{node}: {refusal}; nothing was written");
-                RequestError::Failed { level, acks: Vec::new(), why, write: false }
+                failure(level, format!("{node}: {refusal}; nothing was written"), false)
             }
         }
     }

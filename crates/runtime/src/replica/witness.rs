@@ -19,25 +19,24 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Place, Replica};
 use crate::env::Env;
 
-/// Vnodes share this many locks.
-const STRIPES: usize = 64;
+/// Vnodes share this many locks. More would not stay in the CPU's cache.
+const STRIPES: usize = 8;
 
 /// The size of the unsettled offers above which a minter refuses further ones.
 const MAX_CLAIMED_BYTES: usize = 256 << 20;
 
 /// The most pledges in a stripe. One lasts until its write is stored, so only failed writes add up.
-const MAX_PLEDGES: usize = 1_024;
+const MAX_PLEDGES: usize = 8_192;
 
 impl Replica {
     /// Whether this replica would have the receipt of a write that it, or an owner before it, has
     /// acknowledged. Receipts arrive with the rows, so it has all while it counts in quorum reads.
     /// Otherwise it has those since its start. Its store may also know of a loss.
-    pub(crate) fn can_deny(&self, (keyspace, vnode): Place, id: WriteId) -> bool {
+    pub(crate) fn can_deny(&self, (keyspace, vnode): Place, id: WriteId, wall: Millis) -> bool {
         // The node that chose an ID knows its age, and fences its own attempts.
         if id.is_internal() {
             return true;
         }
-        let wall = self.env.wall();
         let mut memory_ms = wall.since(self.store.receipts_lost_at());
         if !self.is_eligible(keyspace, vnode, ReadClass::Local) {
             memory_ms = memory_ms.min(self.env.now().since(self.env.started()));
@@ -68,7 +67,7 @@ impl Replica {
             if let Err(refusal) = self.check_epoch(row.keyspace, row.vnode, *epoch) {
                 return ReplicaReply::Refused(refusal);
             }
-            if !self.can_deny((row.keyspace, row.vnode), id) {
+            if !self.can_deny((row.keyspace, row.vnode), id, now) {
                 return ReplicaReply::Refused(Refusal::Rebuilding);
             }
         }
@@ -248,8 +247,9 @@ impl Witness {
         let (place, claim) =
             ((row.keyspace, row.vnode), write_id.and_then(|id| self.try_claim(row, id)));
         if let Some(id) = *write_id {
-            let is_forgetful =
-                || !self.replica.can_deny(place, id) && self.is_relied_on(place, attempt.minter);
+            let is_forgetful = || {
+                !self.replica.can_deny(place, id, now) && self.is_relied_on(place, attempt.minter)
+            };
             let is_free = claim
                 .as_ref()
                 .is_some_and(|it| it.pledge.is_none_or(|it| it.dot == delta.entry.dot));

@@ -93,8 +93,8 @@ impl RequestPath {
         check_count(commands.len(), &self.env.options().limits)?;
         let sizes = commands.iter().map(Command::size);
         let size = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
-        if self.load.brake().is_on() && commands.iter().any(Command::may_write) {
-            call = Box::pin(self.load.brake().wait(&self.env, &call)).await;
+        if self.load.brake.is_on() && commands.iter().any(Command::may_write) {
+            call = Box::pin(self.load.brake.wait(&self.env, &call)).await;
         }
         let mut now = self.env.now();
         let _permit = self.load.admit(&call, size, now)?;

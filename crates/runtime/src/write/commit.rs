@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_service::RequestError;
-use meridian_types::{RowKey, VnodeId, WriteId};
+use meridian_types::{DcId, RowKey, VnodeId, WriteId};
 
 use super::drain::Drain;
 use super::folding::Folder;
@@ -25,6 +25,8 @@ pub(super) struct Task<'a> {
     pub(super) strategy: &'a Strategy<'a>,
     /// The ID with which a write goes to another node.
     pub(super) write_id: Option<WriteId>,
+    /// The only datacenter that may order it, once that is known.
+    pub(super) home: Option<DcId>,
 }
 
 /// Hands each task to its ordering.

@@ -76,8 +76,8 @@ pub(crate) use folding::{Folder, Summariser};
 pub(crate) use group::Group;
 pub(crate) use long_contexts::LongContexts;
 pub(crate) use order::{
-    BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, IntentCalls, Intents,
-    LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers, PendingWrites, Prober,
+    BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, Homes, IntentCalls,
+    Intents, LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers, PendingWrites, Prober,
     Receipts, ReplicatedParts, Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn,
     Work, quorum_of, refused, scope_of, undecided, unreplicated,
 };

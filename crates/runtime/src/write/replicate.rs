@@ -418,10 +418,8 @@ impl WriteCoordinator {
         Ok(Written { done, context: machine.written_context().unwrap_or_default() })
     }
 
-    /// The client's error. If a replica knows newer owners, this node asks for them.
     fn error_of(&self, row: &RowKey, failure: Failure) -> RequestError {
-        self.layout_chain.note_owners(row, &failure);
-        failure.into_error(self.cluster.topology())
+        self.layout_chain.error_of((row.keyspace, row.vnode), failure)
     }
 }
 

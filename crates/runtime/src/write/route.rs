@@ -8,7 +8,6 @@ use meridian_base::boxed::pin_with;
 use meridian_command::Transaction;
 use meridian_coordinator::dedup::Verdict;
 use meridian_coordinator::leadership::ForwardedTransaction;
-use meridian_coordinator::may_coordinate;
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_service::{Effect, Outcome, RequestError, Results};
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
@@ -16,13 +15,13 @@ use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::commit::{Committer, Task, row_of};
-use super::order::{LeaderRouter, Needs, Offers, Receipts, SerialOps, refused, unreplicated};
+use super::order::{Home, Homes, LeaderRouter, Offers, SerialOps, refused, unreplicated};
 use super::plan::{Plan, Step, Strategy};
 use super::scope::{Origin, Scope};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::{Action, Reply, Resolver, ValueCommand};
-use crate::coordinate::{Candidates, OpenSession, ReplicaAttempt, Route, fail_over, read_level};
+use crate::coordinate::{Candidates, OpenSession, ReplicaAttempt, fail_over, read_level};
 use crate::env::Env;
 use crate::load::{Budget, interruption};
 use crate::net::Rpc;
@@ -38,7 +37,7 @@ pub(crate) struct Dispatcher {
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) leaders: Arc<LeaderRouter>,
     pub(crate) offers: Arc<Offers>,
-    pub(crate) receipts: Arc<Receipts>,
+    pub(crate) homes: Arc<Homes>,
     pub(crate) l2: Arc<L2>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) reads: Arc<Reads>,
@@ -55,8 +54,7 @@ impl Dispatcher {
         write_id: Option<WriteId>,
     ) -> Replied {
         if let Step::Execute(vnode, strategy) = &mut plan.step
-            && self
-                .is_submitted(scope, Task { table: &plan.table, vnode: *vnode, strategy, write_id })
+            && self.is_submitted(scope, (&plan.table, *vnode), strategy)
         {
             strategy.set_write_id(write_id);
         }
@@ -79,7 +77,9 @@ impl Dispatcher {
                 let scan = Box::pin(self.scans.scan(budget, table, scan, *session));
                 return scan.await.map(Reply::Page);
             }
-            Step::Execute(vnode, strategy) => Task { table, vnode: *vnode, strategy, write_id },
+            Step::Execute(vnode, strategy) => {
+                Task { table, vnode: *vnode, strategy, write_id, home: None }
+            }
         };
         let mut reply = match (task.strategy, session) {
             (Strategy::Paxos(command), _) => Box::pin(self.serial(scope, task, command)).await,
@@ -112,7 +112,7 @@ impl Dispatcher {
         (vnode, read): (VnodeId, Transaction),
     ) -> Replied {
         let strategy = &Strategy::Leader { transaction: Cow::Owned(read), command: None };
-        let task = Task { table, vnode, strategy, write_id: None };
+        let task = Task { table, vnode, strategy, write_id: None, home: None };
         match scope.session {
             Some(session) => self.in_session(scope, task, session).await,
             None => self.execute(scope, task).await,
@@ -167,6 +167,7 @@ impl Dispatcher {
             vnode,
             write_id: command.write_id,
             strategy: &Strategy::Paxos(Cow::Owned(command)),
+            home: None,
         };
         let scope = Scope { budget, origin: &Origin::CLIENT, session: None };
         Box::pin(self.execute(scope, task)).await.map(drop)
@@ -192,7 +193,8 @@ impl Dispatcher {
     fn is_submitted(
         &self,
         scope: Scope<'_>,
-        Task { table, vnode, strategy, .. }: Task<'_>,
+        (table, vnode): (&TableRef, VnodeId),
+        strategy: &Strategy<'_>,
     ) -> bool {
         match strategy {
             _ if scope.is_forwarded() || !strategy.writes() => false,
@@ -206,18 +208,21 @@ impl Dispatcher {
     }
 
     /// Executes a task on the first candidate that accepts it.
-    async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
-        if task.strategy.level() == ConsistencyLevel::Quorum
-            && !scope.is_forwarded()
-            && let Some(holder) = Box::pin(self.distant_holder(scope, task)).await?
-        {
-            let repeat = pin_with(|| self.execute_on(scope, task, holder));
-            return repeat.await.map_err(|error| match error.effect() {
-                Effect::Unknown => error,
-                _ => unreplicated(ConsistencyLevel::Quorum, &error),
-            });
+    async fn execute(&self, scope: Scope<'_>, mut task: Task<'_>) -> Replied {
+        if task.strategy.level() == ConsistencyLevel::Quorum && !scope.is_forwarded() {
+            match Box::pin(self.home_of(scope, task)).await? {
+                Some(Home::Holder(node)) => {
+                    let repeat = pin_with(|| self.execute_on(scope, task, node));
+                    return repeat.await.map_err(|error| match error.effect() {
+                        Effect::Unknown => error,
+                        _ => unreplicated(ConsistencyLevel::Quorum, &error),
+                    });
+                }
+                Some(Home::Datacenter(dc)) => task.home = Some(dc),
+                None => {}
+            }
         }
-        if self.is_submitted(scope, task) {
+        if self.is_submitted(scope, (task.table, task.vnode), task.strategy) {
             return pin_with(|| self.submit(scope, task)).await;
         }
         let (replicas, strategy) =
@@ -231,26 +236,20 @@ impl Dispatcher {
         pin_with(|| self.try_candidates(scope, task)).await
     }
 
-    /// A replica that can complete an earlier attempt, which a local majority may have missed.
-    async fn distant_holder(
+    async fn home_of(
         &self,
         scope: Scope<'_>,
-        Task { table, vnode, strategy, write_id }: Task<'_>,
-    ) -> Result<Option<NodeId>, RequestError> {
-        let (key, needs) = match strategy {
-            _ if !strategy.writes() => return Ok(None),
-            Strategy::Leader { transaction, .. } => (
-                transaction.keys.first(),
-                if table.is_typed() { Needs::Reply } else { Needs::Voter },
-            ),
-            plain => (plain.command().map(|it| &it.key), Needs::Delta),
+        task: Task<'_>,
+    ) -> Result<Option<Home>, RequestError> {
+        let (key, is_led) = match task.strategy {
+            strategy if !strategy.writes() => return Ok(None),
+            Strategy::Leader { transaction, .. } => (transaction.keys.first(), true),
+            Strategy::Quorum(command) => (Some(&command.key), false),
+            Strategy::Log(_) | Strategy::Paxos(_) => return Ok(None),
         };
-        let Some((key, id)) = key.zip(write_id) else { return Ok(None) };
-        let can_complete =
-            |node| needs == Needs::Delta || self.leaders.can_lead(table, vnode, node);
-        let (call, row) = (scope.budget.left(self.env.now()), row_of(table, vnode, key));
-        let asked = (strategy.level(), needs);
-        self.receipts.distant_holder(&call, (&row, id), asked, can_complete).await
+        let Some((key, id)) = key.zip(task.write_id) else { return Ok(None) };
+        let (call, row) = (scope.budget.left(self.env.now()), row_of(task.table, task.vnode, key));
+        self.homes.find(&call, task.table, (&row, id), is_led).await
     }
 
     async fn try_candidates(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
@@ -266,15 +265,14 @@ impl Dispatcher {
                     && !is_last
                     && let Some(id) = command.write_id.or(task.write_id)
                     && let Some(attempt) =
-                        self.leaders.write_attempt((table, vnode, command.level), node)
+                        self.leaders.write_attempt((table, vnode, command.level), id, node)
                 {
                     return pin_with(|| self.attempt(scope, task, (command, id), attempt)).await;
                 }
                 self.execute_on(scope, task, node).await
             }
         };
-        let (command, route) =
-            ((scope.budget, table, strategy.level()), |_: &_| self.route(scope, task));
+        let (command, route) = ((scope.budget, table, strategy.level()), |_: &_| self.route(task));
         fail_over((&self.env, &self.cluster), command, route, attempt).await
     }
 
@@ -322,9 +320,8 @@ impl Dispatcher {
             let task = Task { table: &table, ..task };
             self.execute_on(Scope { origin, ..scope }, task, node).await
         };
-        self.leaders
-            .submit(scope.budget, (task.table, task.vnode, task.strategy.level()), send)
-            .await
+        let place = (task.table, task.vnode, task.strategy.level());
+        self.leaders.submit(scope.budget, place, task.home, send).await
     }
 
     async fn execute_on(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
@@ -341,42 +338,32 @@ impl Dispatcher {
     }
 
     /// The nodes that may execute a task.
-    fn route(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Route, RequestError> {
-        let (Task { table, vnode, strategy, .. }, me) = (task, self.env.id());
-        let leaders = || self.leaders.candidates(table, vnode, strategy.level());
-        let mut route = Route { candidates: smallvec![me], distant: Vec::new() };
-        match strategy {
-            Strategy::Quorum(command) => {
-                route.candidates = with_first(leaders()?, me);
-                if scope.session.is_some() {
-                    let replicas = table.keyspace.placement.replicas(vnode);
-                    let dcs = may_coordinate(command.level, self.env.dc(), self.cluster.topology());
-                    let nodes = dcs.flat_map(|dc| replicas.in_dc(dc)).copied();
-                    let others = nodes.filter(|node| !route.candidates.contains(node));
-                    route.distant = others.filter(|it| self.cluster.is_alive(*it)).collect();
-                }
-            }
+    fn route(
+        &self,
+        Task { table, vnode, strategy, home, .. }: Task<'_>,
+    ) -> Result<Candidates, RequestError> {
+        let (at, me) = ((&**table, vnode, strategy.level()), self.env.id());
+        let runs_anywhere = match strategy {
             Strategy::Log(command) if table.is_write_behind() => {
-                route.candidates.insert(0, self.queue_holder(&command.key));
-                route.candidates.dedup();
+                let mut nodes: Candidates = smallvec![self.queue_holder(&command.key), me];
+                nodes.dedup();
+                return Ok(nodes);
             }
-            Strategy::Log(_) => {}
-            Strategy::Leader { transaction, .. } => {
-                let Transaction { read_only, with_versions, watched, .. } = &**transaction;
-                // Key versions are valid only on the replica that issued them.
-                let runs_anywhere =
-                    *read_only && !with_versions && watched.is_empty() && !strategy.is_serial();
-                route.candidates = if runs_anywhere {
-                    with_first(leaders()?, me)
-                } else {
-                    self.leaders.leaders(table, vnode, strategy.level())?
-                };
+            Strategy::Log(_) => return Ok(smallvec![me]),
+            Strategy::Quorum(_) => true,
+            // Key versions are valid only on the replica that issued them.
+            Strategy::Leader { transaction: it, .. } => {
+                it.read_only && !it.with_versions && it.watched.is_empty() && !strategy.is_serial()
             }
-            Strategy::Paxos(command) => {
-                route.candidates = self.leaders.leaders(table, vnode, command.level)?;
-            }
-        }
-        Ok(route)
+            Strategy::Paxos(_) => false,
+        };
+        let mut nodes = match home {
+            Some(home) => self.leaders.at_home(at, home),
+            None if runs_anywhere => self.leaders.candidates(at),
+            None => self.leaders.leaders(at),
+        }?;
+        nodes.sort_by_key(|node| runs_anywhere && *node != me);
+        Ok(nodes)
     }
 
     /// The live node of this datacenter that queues the writes of a key, and so keeps their order.
@@ -402,39 +389,31 @@ impl Dispatcher {
         let tokens = scope.session.map(|session| vec![session.seal(key)]);
         // The link may deliver the request twice.
         let id = task.write_id.filter(|_| writes);
+        let Origin { submission, read_at, attempt, .. } = *scope.origin;
+        let transact = |transaction, read_at| {
+            let request = ForwardedTransaction { transaction, read_at, submission };
+            self.rpc.forward_transaction(&call, node, request)
+        };
         let (reply, token) = match task.strategy {
             Strategy::Leader { transaction, .. } => {
                 let mut transaction = Transaction::clone(transaction);
-                transaction.write_id = transaction.write_id.or(id);
-                transaction.session = tokens;
-                let read_at = scope.origin.read_at.unwrap_or(read_level(level));
-                let request = ForwardedTransaction {
-                    transaction,
-                    read_at,
-                    submission: scope.origin.submission,
-                };
-                let mut outcome = self.rpc.forward_transaction(&call, node, request).await?;
+                (transaction.write_id, transaction.session) = (transaction.write_id.or(id), tokens);
+                let mut outcome =
+                    transact(transaction, read_at.unwrap_or(read_level(level))).await?;
                 let token = outcome.session.take();
                 (Reply::Program(outcome), token)
             }
             // Only a transaction carries a submission.
-            Strategy::Paxos(command) if scope.origin.submission.is_some() => {
-                let transaction = ValueCommand::clone(command).into_transaction();
-                let request = ForwardedTransaction {
-                    transaction,
-                    read_at: level,
-                    submission: scope.origin.submission,
-                };
-                let outcome = self.rpc.forward_transaction(&call, node, request).await?;
+            Strategy::Paxos(command) if submission.is_some() => {
+                let outcome =
+                    transact(ValueCommand::clone(command).into_transaction(), level).await?;
                 (Reply::Value(Reply::Program(outcome).into_value()?), None)
             }
             Strategy::Quorum(command) | Strategy::Log(command) | Strategy::Paxos(command) => {
                 let write_id = command.write_id.or(id);
                 let command = ValueCommand { write_id, ..ValueCommand::clone(command) };
-                let (reply, token) = self
-                    .rpc
-                    .forward_command(&call, node, command, tokens, scope.origin.attempt)
-                    .await?;
+                let (reply, token) =
+                    self.rpc.forward_command(&call, node, command, tokens, attempt).await?;
                 (Reply::Value(reply), token)
             }
         };
@@ -458,11 +437,6 @@ impl Dispatcher {
         let (call, is_stored_here) = (budget.left(self.env.now()), is_local && !is_logged);
         self.l2.written(&call, (task.table, policy), &command.key, is_stored_here).await;
     }
-}
-
-fn with_first(mut candidates: Candidates, first: NodeId) -> Candidates {
-    candidates.sort_by_key(|node| *node != first);
-    candidates
 }
 
 /// The error of a read whose replica did not answer.

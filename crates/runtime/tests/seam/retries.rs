@@ -396,6 +396,62 @@ fn a_local_minority_refuses_an_id_that_the_majority_may_have_kept_to_itself() {
     assert_eq!(cluster.stored("a"), [1; 6]);
 }
 
+fn is_write(body: &PeerBody) -> bool {
+    matches!(body, PeerBody::Request(ReplicaRequest::Write(_)) | PeerBody::Repair(_))
+}
+
+/// The first attempt stays among the nodes that then stop, and the ID has no time.
+#[test]
+fn an_unacknowledged_attempt_at_quorum_does_not_apply_beside_its_retry() {
+    for (absent, stopping) in [(&[1][..], &[2, 3][..]), (&[2, 3], &[1, 5, 6])] {
+        let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 3), (DcId(3), "third", 3)];
+        let replication = [("dc", 3), ("far", 3), ("third", 3)];
+        let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
+        let write = Request::Put(first("a", Quorum, None));
+        cluster.world.pass(5_000);
+        *cluster.world.lost.lock() = Some(is_write);
+        let mut attempt = |down: &[u32], node| {
+            down.iter().for_each(|it| cluster.stop(NodeId(*it)));
+            cluster.world.pass(6_000);
+            cluster.world.run(cluster.call(node, write.clone())).unwrap_err();
+            down.iter().for_each(|it| cluster.start(NodeId(*it), 1));
+        };
+        attempt(absent, stopping[0]);
+        attempt(stopping, absent[0]);
+        *cluster.world.lost.lock() = None;
+        cluster.world.pass(60_000);
+        assert!(send(&cluster, 1, write));
+        cluster.world.pass(60_000);
+        assert_eq!(cluster.stored("a"), [1; 9], "without {absent:?}");
+    }
+}
+
+#[test]
+fn a_write_whose_session_is_ahead_of_its_datacenter_is_minted_there() {
+    let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 3)];
+    let cluster = Cluster::replicated(&dcs, &[("dc", 3), ("far", 3)], SyncPolicy::Always);
+    cluster.world.pass(20_000);
+    let ask = |node, tokens, request| {
+        let inside = meridian_service::InSession { tokens, request: Box::new(request) };
+        match cluster.world.run(cluster.call(node, Request::InSession(inside))).unwrap() {
+            Outcome::InSession(done) => vec![done.token],
+            other => panic!("{other:?}"),
+        }
+    };
+    // The first write reaches no other datacenter by itself.
+    *cluster.world.lost.lock() = Some(|body| {
+        matches!(body, PeerBody::Request(ReplicaRequest::Write(it))
+            if it.delta.entry.value.as_deref() == Some(b"far") && (it.hinted || !it.forward_to.is_empty()))
+    });
+    let tokens = ask(4, Vec::new(), put("a", "far", LocalQuorum));
+    ask(1, tokens, Request::Put(first("a", EachQuorum, None)));
+    let store = cluster.nodes[&NodeId(1)].store();
+    let row = store.row_key(store.catalog().table(&cities()).unwrap(), "a".into());
+    let stored = store.read(&row).unwrap().row;
+    let own = stored.entries().iter().find(|it| it.value.as_deref() == Some(b"first")).unwrap();
+    assert!(own.dot.actor.node.0 <= 3, "a repeat asks only these replicas");
+}
+
 #[test]
 fn a_delete_at_quorum_that_found_nothing_in_another_datacenter_removes_nothing_later() {
     for table in [counts::sets(), cities()] {

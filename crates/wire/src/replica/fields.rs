@@ -12,7 +12,7 @@ use meridian_coordinator::leadership::{
     Proposal, Standing, Submission, Term, VnodeVote,
 };
 use meridian_coordinator::message::{ReadKind, WriteDelta};
-use meridian_coordinator::offer::WriteAttempt;
+use meridian_coordinator::offer::{Witnesses, WriteAttempt};
 use meridian_coordinator::snapshot::{KeySnapshot, SnapshotRequest};
 use meridian_crdt::typed::Kind;
 use meridian_crdt::{Actor, Context, Delta, Dot, LiveEntry, VnodeClock};
@@ -116,6 +116,8 @@ fields! {
         },
         |from| Self::from_bytes(&from.get()?).ok();
     [] Groups: |it, out| put_all(it, out), |from| from.get().map(Vec::into);
+    [] Witnesses: |it, out| put_all(it, out),
+        |from| (0..from.reader.count(1, "witnesses").ok()?).map(|_| from.get()).collect();
     [T] Vec<T>: |it, out| put_all(it, out), |from| {
         let count = from.reader.count(1, "items").ok()?;
         let mut items = Self::with_capacity(count);
@@ -162,9 +164,9 @@ structs! {
     KeySnapshot { digest, is_summary, clock, dots, is_unchanged } without outcome;
     Term { number, leader };
     Ballot { term, index };
-    Probe { keyspace, vnode, class, epoch, term, command, needs, trial };
+    Probe { keyspace, vnode, class, epoch, term, command, needs, trial } without home;
     LiveEntry { row, dot, stamp };
-    Promise { memory_ms } without vote, earlier, may_lack_receipt;
+    Promise { memory_ms } without vote, earlier, may_lack_receipt, home;
     ProbeReply { clock, entries, promise };
     PendingGroup { writes, write_id, key, reply } without table;
     VnodeVote { ballot, pending } without state;

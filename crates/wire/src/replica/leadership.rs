@@ -6,7 +6,7 @@ use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply};
 use meridian_crdt::LiveEntry;
 use meridian_service::{KeyVersion, Outcome, Request, RequestError, Results, TransactionOutcome};
-use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, Millis, TableId, VnodeId};
+use meridian_types::{ConsistencyLevel, DcId, Epoch, Hlc, KeyspaceId, Millis, TableId, VnodeId};
 
 use super::WireFault;
 use super::parts::{clock, context, delta, required};
@@ -31,6 +31,7 @@ impl From<&Probe> for v1::Probe {
             needs: probe.needs.as_ref().map(|needs| needs.to_bytes().into()),
             trial: probe.trial.as_ref().map(|(_, transaction)| (&**transaction).into()),
             table: probe.trial.as_ref().map_or(0, |(table, _)| table.0),
+            home: probe.home.map(|dc| dc.0.into()),
         }
     }
 }
@@ -53,6 +54,7 @@ impl TryFrom<v1::Probe> for Probe {
                 Some(trial) => Some((TableId(probe.table), Arc::new(trial.try_into()?))),
                 None => None,
             },
+            home: probe.home.and_then(|dc| dc.try_into().ok()).map(DcId),
         })
     }
 }
@@ -276,7 +278,7 @@ mod tests {
             transaction.write_id = Some(WriteId::from_bytes([7; 16]));
             transaction.watched = vec![(KEY, KeyVersion(u128::MAX - 1))];
             (transaction.read_only, transaction.session) = (true, Some(Vec::new()));
-            let retry = Some(Retry { last: Hlc(1), age_ms: 2, dc: meridian_types::DcId(3) });
+            let retry = Some(Retry { last: Hlc(1), age_ms: 2, dc: DcId(3) });
             let submission = Some(Submission { coordinator: NodeId(4), sent: Hlc(5), retry });
             let forwarded =
                 ForwardedTransaction { transaction, read_at: ConsistencyLevel::All, submission };
@@ -301,8 +303,17 @@ mod tests {
         let (class, trial) = (ReadClass::One, Some((TableId(4), Arc::new(transaction))));
         let term = Term { number: 5, leader: NodeId(6) };
         let command = Some((TableId(4), KEY, WriteId::from_bytes([7; 16])));
-        let probe =
-            Probe { keyspace, vnode, class, epoch, term: Some(term), command, needs, trial };
+        let probe = Probe {
+            keyspace,
+            vnode,
+            class,
+            epoch,
+            term: Some(term),
+            command,
+            needs,
+            trial,
+            home: Some(DcId(0)),
+        };
         round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
         let entries = vec![LiveEntry { row: KEY, dot: DOT, stamp: Hlc(4) }];
         let promise = Promise {
@@ -310,6 +321,7 @@ mod tests {
             earlier: Some(Earlier::Pending(DOT)),
             memory_ms: 8,
             may_lack_receipt: true,
+            home: Some(DcId(2)),
         };
         let reply = ProbeReply { clock: a_clock(), entries, promise: Some(Box::new(promise)) };
         round_trip(PeerBody::Reply(ReplicaReply::Probed(reply)));

@@ -206,7 +206,7 @@ impl TryFrom<v1::GroupVote> for VnodeVote {
 }
 
 impl From<&Promise> for v1::TermPromise {
-    fn from(Promise { vote, earlier, memory_ms, may_lack_receipt }: &Promise) -> Self {
+    fn from(Promise { vote, earlier, memory_ms, may_lack_receipt, home }: &Promise) -> Self {
         let earlier = earlier.clone().map(|earlier| match earlier {
             Earlier::Replied(reply) => WireEarlier::Replied(Ok(reply).into()),
             Earlier::Unanswered => WireEarlier::Unanswered(v1::Nothing {}),
@@ -217,6 +217,7 @@ impl From<&Promise> for v1::TermPromise {
             earlier,
             memory_ms: *memory_ms,
             may_lack_receipt: *may_lack_receipt,
+            home: home.map(|dc| dc.0.into()),
         }
     }
 }
@@ -225,7 +226,7 @@ impl TryFrom<v1::TermPromise> for Promise {
     type Error = WireFault;
 
     fn try_from(
-        v1::TermPromise { vote, earlier, memory_ms, may_lack_receipt }: v1::TermPromise,
+        v1::TermPromise { vote, earlier, memory_ms, may_lack_receipt, home }: v1::TermPromise,
     ) -> Result<Self, WireFault> {
         let earlier = earlier.map(|earlier| match earlier {
             WireEarlier::Replied(result) => reply(result).map(Earlier::Replied),
@@ -237,6 +238,7 @@ impl TryFrom<v1::TermPromise> for Promise {
             earlier: earlier.transpose()?,
             memory_ms,
             may_lack_receipt,
+            home: home.and_then(|dc| dc.try_into().ok()).map(DcId),
         })
     }
 }

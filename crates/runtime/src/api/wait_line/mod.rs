@@ -79,7 +79,8 @@ impl WaitLines {
     fn hosts(&self, wait: &KeyWait) -> Vec<NodeId> {
         let Ok(table) = self.cluster.table(&wait.table) else { return Vec::new() };
         let vnode = self.store.vnode_of(&wait.key);
-        self.leaders.candidates(&table, vnode, ConsistencyLevel::One).unwrap_or_default().into_vec()
+        let nodes = self.leaders.candidates((&table, vnode, ConsistencyLevel::One));
+        nodes.unwrap_or_default().into_vec()
     }
 
     async fn ask(

@@ -419,10 +419,8 @@ impl Performer<'_> {
     }
 
     fn answer(&self, result: Result<GetDone, Failure>) -> GetAnswer {
-        let done = result.map_err(|failure| {
-            self.reads.layout_chain.note_owners(&self.target.row, &failure);
-            failure.into_error(self.reads.cluster.topology())
-        })?;
+        let place = (self.target.row.keyspace, self.target.row.vnode);
+        let done = result.map_err(|it| self.reads.layout_chain.error_of(place, it))?;
         if done.differed {
             self.reads.env.metrics().repairs().digest_mismatches.inc();
         }

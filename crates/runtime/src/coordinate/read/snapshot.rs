@@ -12,12 +12,12 @@ use meridian_coordinator::{Failure, ReadPlan};
 use meridian_crdt::{Context, VnodeClock};
 use meridian_service::{CallContext, KeyOutcome, KeyPart, ReadKey, RequestError};
 use meridian_store::Store;
-use meridian_types::{Epoch, NodeId, RowKey, VnodeId};
+use meridian_types::{Epoch, NodeId, VnodeId};
 
 use super::ReadCoordinator;
 use super::snapshot_round::Fanout;
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, spawner};
+use crate::env::{Env, failure, spawner};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
@@ -214,10 +214,7 @@ impl SnapshotReads {
     }
 
     fn error(&self, attempt: &Attempt<'_>, failure: Failure) -> RequestError {
-        let (keyspace, table) = (attempt.table.keyspace.def.id, attempt.table.def.id);
-        let row = RowKey { keyspace, table, vnode: attempt.vnode, key: attempt.read.key.clone() };
-        self.layout_chain.note_owners(&row, &failure);
-        failure.into_error(self.cluster.topology())
+        self.layout_chain.error_of((attempt.table.def.keyspace, attempt.vnode), failure)
     }
 }
 
@@ -231,12 +228,7 @@ impl Attempt<'_> {
         };
         let outcome = snapshot.outcome.unwrap_or_else(|| {
             let why = "a replica sent a digest instead of the key".to_owned();
-            Err(RequestError::Failed {
-                level: self.plan.level,
-                acks: Vec::new(),
-                why,
-                write: false,
-            })
+            Err(failure(self.plan.level, why, false))
         });
         KeyState { outcome, seen, clock: snapshot.clock }
     }

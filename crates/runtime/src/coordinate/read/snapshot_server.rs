@@ -86,7 +86,7 @@ impl SnapshotReads {
         until: Millis,
         then: impl FnOnce(&Arc<Self>, Answer) + Send + 'static,
     ) {
-        let limits = self.load.peer_limits();
+        let limits = &self.load.peer_limits;
         let lags =
             self.locate(&request).is_ok_and(|(table, vnode)| self.lags(&table, vnode, &request));
         let pool = if lags { &limits.lagging } else { &limits.cold_reads };

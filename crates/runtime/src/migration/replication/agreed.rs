@@ -191,13 +191,6 @@ impl ReplicationFactors {
                 }
             }
         }
-        match self.off_thread(|this| this.store.sync()).await {
-            Ok(Ok(())) => true,
-            Ok(Err(error)) => {
-                self.health.note_storage_error(&error);
-                false
-            }
-            Err(_aborted) => false,
-        }
+        self.health.check_job(self.off_thread(|this| this.store.sync()).await).is_some()
     }
 }

@@ -121,13 +121,7 @@ impl VnodeMigration {
     fn send_request(&self, to: NodeId, request: MovesRequest) {
         let call = self.rpc.next_call();
         let message = encode(call, None, PeerBody::Moves(request));
-        if let Err(why) = self.rpc.send(to, Class::Control, message) {
-            tracing::debug!(
-                peer = self.cluster.name_of(to),
-                ?why,
-                "cannot send a vnode migration message; will retry"
-            );
-        }
+        self.rpc.tell(to, Class::Control, message, "a vnode migration message");
     }
 
     /// Starts the migrations that this datacenter's latest layouts require. Waits for the disk.
@@ -139,14 +133,11 @@ impl VnodeMigration {
         let keyspaces = known.layouts.keyspaces().iter();
         let keyspaces = keyspaces.filter(|(id, _)| view.keyspace(**id).is_some());
         for (keyspace, layout) in keyspaces.map(|(id, layout)| (*id, Arc::clone(layout))) {
-            if let Err(error) = self.report_ownership_records(keyspace, &layout) {
-                self.health.note_storage_error(&error);
+            if self.health.check(self.report_ownership_records(keyspace, &layout)).is_none() {
                 continue;
             }
             self.env.control().tell_moves([MovesEvent::Learned { keyspace, layout }]);
-            if let Err(error) = self.rebuild_state.judge_taken_over(keyspace) {
-                self.health.note_storage_error(&error);
-            }
+            self.health.check(self.rebuild_state.judge_taken_over(keyspace));
         }
     }
 }

@@ -106,12 +106,8 @@ impl VnodeMigration {
 
     /// What is not dropped now is dropped after the next start.
     fn drop_all(&self, mut places: Vec<Place>) {
-        places.retain(|(keyspace, vnode)| match self.store.drop_vnode(*keyspace, *vnode) {
-            Ok(()) => true,
-            Err(error) => {
-                self.health.note_storage_error(&error);
-                false
-            }
+        places.retain(|(keyspace, vnode)| {
+            self.health.check(self.store.drop_vnode(*keyspace, *vnode)).is_some()
         });
         self.report_missing(places.iter().copied());
         self.env
@@ -199,14 +195,8 @@ impl VnodeMigration {
         let mut all = true;
         let mut pulls = pin!(self.anti_entropy.pull_each(from, keyspace, vnodes, kind));
         while let Some(ended) = pulls.next().await {
-            let is_durable = match self.off_thread(|this| this.store.sync()).await {
-                Ok(Ok(())) => true,
-                Ok(Err(error)) => {
-                    self.health.note_storage_error(&error);
-                    false
-                }
-                Err(_aborted) => false,
-            };
+            let is_durable =
+                self.health.check_job(self.off_thread(|this| this.store.sync()).await).is_some();
             let source = |Pulled { fence, from_sound: sound, .. }| {
                 let gate = Gate { fence, complete: Epoch(0) };
                 Source { gate, sound }

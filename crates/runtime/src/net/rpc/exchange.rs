@@ -240,6 +240,18 @@ impl Rpc {
         async { reply.await.unwrap_or(Err(RpcError::Down)) }
     }
 
+    /// As [`Self::ask`], for a replica's reply. Any other reply counts as none.
+    pub(crate) async fn request(
+        &self,
+        (to, class): (NodeId, Class),
+        trace: Option<RequestId>,
+        request: ReplicaRequest,
+        timeout_ms: u64,
+    ) -> Result<ReplicaReply, RpcError> {
+        let reply = self.ask(to, class, trace, PeerBody::Request(request), timeout_ms).await?;
+        if let PeerBody::Reply(reply) = reply { Ok(reply) } else { Err(RpcError::Down) }
+    }
+
     /// Sends a repair request in the background. `None` if no repair reply arrives.
     pub(crate) async fn ask_repair(
         &self,

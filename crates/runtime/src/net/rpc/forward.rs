@@ -20,7 +20,7 @@ use meridian_wire::replica::{PeerBody, annex};
 
 use super::exchange::RpcError;
 use super::{Call, Rpc, encode_by};
-use crate::env::{millis, report_merge_failure, with_merge_report};
+use crate::env::{failure, millis, report_merge_failure, with_merge_report};
 
 /// The maximum number of forwarded requests that this node serves at once.
 pub(crate) const MAX_FORWARDED: usize = 4_096;
@@ -258,10 +258,7 @@ impl Rpc {
             // received the request twice.
             Ok(PeerBody::Reply(ReplicaReply::Refused(
                 refusal @ (Refusal::DeadlinePassed | Refusal::Storage(_)),
-            ))) => {
-                let why = format!("{}: {refusal}", self.cluster.name_of(node));
-                Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
-            }
+            ))) => Err(failure(level, format!("{}: {refusal}", self.cluster.name_of(node)), true)),
             Ok(PeerBody::Reply(ReplicaReply::Refused(Refusal::Overloaded))) => {
                 self.congested_until.store(self.env.now().plus(CONGESTED_MS).0, Ordering::Relaxed);
                 let queue = "requests handed on";
@@ -288,7 +285,7 @@ impl Rpc {
                     peer.silence.overdue(self.env.now(), timeout.max(MIN_SILENCE_MS));
                 }
                 let why = format!("forwarded to {}: {why}", self.cluster.name_of(node));
-                Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
+                Err(failure(level, why, true))
             }
         }
     }

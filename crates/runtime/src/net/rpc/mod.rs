@@ -102,6 +102,13 @@ impl Rpc {
         }
     }
 
+    /// Sends a message whose loss the protocol tolerates. `what` names it in the log.
+    pub(crate) fn tell(&self, to: NodeId, class: Class, message: Bytes, what: &'static str) {
+        if let Err(why) = self.send(to, class, message) {
+            tracing::debug!(peer = self.cluster.name_of(to), ?why, "cannot send {what}");
+        }
+    }
+
     /// Sends a message. A foreground entry joins its shard's round, and its call is told later if the
     /// link refuses it.
     pub(crate) fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {

@@ -93,8 +93,7 @@ impl Acceptor {
                 }),
             );
         }
-        let Ok(permit) = self.load.peer_limits().blocking.try_claim(holder_of(caller.node), 1)
-        else {
+        let Ok(permit) = self.load.peer_limits.blocking.try_claim(holder_of(caller.node), 1) else {
             return self.rpc.send_back(caller, PeerBody::RegisterReply(overloaded()));
         };
         self.block(move |this| {

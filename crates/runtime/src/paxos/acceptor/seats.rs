@@ -121,14 +121,7 @@ impl Acceptor {
             let votes: Vec<_> = registers.into_iter().map(kept).collect();
             let joined =
                 self.off_thread(move |this| this.registers.join(of.kept(), &votes, join_votes));
-            match joined.await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => {
-                    self.health.note_storage_failure(&error);
-                    return None;
-                }
-                Err(_aborted) => return None,
-            }
+            self.health.check_job(joined.await)?;
         }
     }
 

@@ -27,8 +27,7 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_register::{
-    ChainReply, ChainRequest, Decree, Founder, FoundingAction, FoundingError, GroupError,
-    RegisterReply, RegisterRequest,
+    ChainReply, ChainRequest, Decree, FoundingError, GroupError, RegisterReply, RegisterRequest,
 };
 use meridian_topology::Topology;
 use meridian_types::{DcId, Epoch, Incarnation, Millis, NodeId};
@@ -36,6 +35,7 @@ use meridian_types::{DcId, Epoch, Incarnation, Millis, NodeId};
 use super::LayoutChain;
 use super::acceptors::{Candidate, Presence, choose};
 use crate::cluster::chain_of;
+use crate::paxos::founding::found;
 use crate::paxos::learner::LearnError;
 
 /// How long a node may take to answer: a few round trips between datacenters.
@@ -138,28 +138,10 @@ impl LayoutChain {
             // A datacenter that the cluster does not know yet.
             return Err(nobody.into());
         }
-        let (mut out, mut asked) = (Vec::new(), FuturesUnordered::new());
-        let mut founder = Founder::start(Epoch(1), founders, &mut out);
-        loop {
-            for action in out.drain(..) {
-                match action {
-                    FoundingAction::Ask { to, request } => {
-                        let request =
-                            RegisterRequest::Beginning { chain: chain_of(self.env.dc()), request };
-                        asked.push(self.acceptor.ask_acceptor(None, to, request, deadline));
-                    }
-                    FoundingAction::Finish(result) => {
-                        result?;
-                        return Ok(Decree::founded(founder.begun().ok_or(nobody)?));
-                    }
-                }
-            }
-            let (from, reply) = asked.next().await.ok_or(nobody)?;
-            let reply = match reply {
-                Some(RegisterReply::Founding(reply)) => Some(reply),
-                _ => None,
-            };
-            founder.step(from, reply, &mut out);
-        }
+        let ask = |to, request| {
+            let request = RegisterRequest::Beginning { chain: chain_of(self.env.dc()), request };
+            self.acceptor.ask_acceptor(None, to, request, deadline)
+        };
+        Ok(Decree::founded(&found((Epoch(1), founders), ask).await?.ok_or(nobody)?))
     }
 }

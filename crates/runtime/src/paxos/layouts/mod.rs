@@ -42,6 +42,4 @@ pub(crate) struct LayoutChain {
     pub(crate) recovering: tokio::sync::Mutex<()>,
 }
 
-impl LayoutChain {}
-
 spawner!(LayoutChain);

@@ -7,10 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::replica::Place;
 use futures::future::{Either, join_all, select};
 use meridian_coordinator::Failure;
 use meridian_register::{ChainReply, ChainRequest, RegisterReply, RegisterRequest};
-use meridian_types::{DcId, NodeId, RowKey};
+use meridian_service::RequestError;
+use meridian_types::{DcId, NodeId};
 
 use super::LayoutChain;
 use crate::cluster::chain_of;
@@ -169,13 +171,15 @@ impl LayoutChain {
         (0..count).filter_map(one).collect()
     }
 
-    /// Handles a failed request. If a replica knows newer owners, this node learns them, and the
-    /// next request includes them.
-    pub(crate) fn note_owners(self: &Arc<Self>, row: &RowKey, failure: &Failure) {
-        let Some(node) = failure.knows_newer_owners() else { return };
-        self.cluster.sealed().note(row.keyspace, row.vnode);
-        if let Some(dc) = self.cluster.topology().dc_of(node).filter(|_| node != self.env.id()) {
-            self.ask_for_layouts(node, dc);
+    /// The client's error. If a replica knows newer owners, this node learns them for the next request.
+    pub(crate) fn error_of(self: &Arc<Self>, place: Place, failure: Failure) -> RequestError {
+        if let Some(node) = failure.knows_newer_owners() {
+            self.cluster.sealed().note(place.0, place.1);
+            if let Some(dc) = self.cluster.topology().dc_of(node).filter(|_| node != self.env.id())
+            {
+                self.ask_for_layouts(node, dc);
+            }
         }
+        failure.into_error(self.cluster.topology())
     }
 }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_register::{
-    Attempt, Change, Founder, Founding, FoundingAction, FoundingError, KeyError, KeyReply,
-    KeyRequest, Operation, Outcome, ProposerId, RegisterReply, RegisterRequest, Scope,
+    Attempt, Change, Founding, FoundingError, KeyError, KeyReply, KeyRequest, Operation, Outcome,
+    ProposerId, RegisterReply, RegisterRequest, Scope,
 };
 use meridian_service::CallContext;
 use meridian_store::Store;
@@ -236,33 +236,16 @@ impl Proposer {
         self: &Arc<Self>,
         context: &CallContext,
         of: RegisterGroup,
-        (epoch, acceptors): (Epoch, Vec<NodeId>),
+        acceptors: (Epoch, Vec<NodeId>),
         deadline: Millis,
     ) -> Result<Option<Founding>, FoundingError> {
-        let (mut out, mut asked) = (Vec::new(), FuturesUnordered::new());
-        let mut founder = Founder::start(epoch, acceptors, &mut out);
-        loop {
-            for action in out.drain(..) {
-                match action {
-                    FoundingAction::Ask { to, request } => {
-                        let RegisterGroup { keyspace, vnode, scope } = of;
-                        let request = RegisterRequest::Vnode { keyspace, vnode, scope, request };
-                        let answer =
-                            self.acceptor.ask_acceptor(Some(context.id), to, request, deadline);
-                        asked.push(self.acceptor.unless_silent(to, answer));
-                    }
-                    FoundingAction::Finish(result) => {
-                        return result.map(|()| founder.begun().cloned());
-                    }
-                }
-            }
-            let Some((from, reply)) = asked.next().await else { return Ok(None) };
-            let reply = match reply {
-                Some(RegisterReply::Founding(reply)) => Some(reply),
-                _ => None,
-            };
-            founder.step(from, reply, &mut out);
-        }
+        let RegisterGroup { keyspace, vnode, scope } = of;
+        let ask = |to, request| {
+            let request = RegisterRequest::Vnode { keyspace, vnode, scope, request };
+            let answer = self.acceptor.ask_acceptor(Some(context.id), to, request, deadline);
+            self.acceptor.unless_silent(to, answer)
+        };
+        super::founding::found(acceptors, ask).await
     }
 
     /// Brings in, in the background, the acceptors that missed the bootstrap or lost their state.

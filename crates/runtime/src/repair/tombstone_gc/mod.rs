@@ -277,7 +277,7 @@ impl Round {
             drop(sender.send(gc.store.reclaim(&part, reclaiming)));
         };
         // Clients wait only for this node's work, never for a replica that may have died.
-        let brake = self.machine.slows_writes().then(|| self.gc.load.brake().hold());
+        let brake = self.machine.slows_writes().then(|| self.gc.load.brake.hold());
         match self.machine.is_urgent() {
             // Background threads yield to clients, which a backlog cannot afford.
             true => self.gc.block_in_front(job),

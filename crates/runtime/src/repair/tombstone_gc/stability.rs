@@ -66,10 +66,7 @@ impl TombstoneGc {
                 let incarnation = self.store.actor().incarnation;
                 RepairReply::Evidence(ToldEvidence { incarnation, layout, vnodes })
             }
-            Err(error) => {
-                self.health.note_storage_error(&error);
-                RepairReply::Refused(error.to_string())
-            }
+            Err(error) => self.health.refuse_repair(&error),
         }
     }
 }

@@ -182,7 +182,7 @@ impl Evaluator {
             let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
             settings.format = Format::InLane(overtakes.into());
-            let uncommitted = self.run(snapshot, settings, transaction, self.is_global(level))?;
+            let uncommitted = self.run(snapshot, settings, transaction)?;
             commit(snapshot, transaction, first, uncommitted)
                 .map(Attempt::Done)
                 .map_err(Stop::Aborted)
@@ -288,18 +288,12 @@ impl Evaluator {
         settings
     }
 
-    /// Whether a retry may run in another datacenter, which gets a receipt only with a delta.
-    fn is_global(&self, level: ConsistencyLevel) -> bool {
-        level == ConsistencyLevel::Quorum && self.replica.cluster.topology().dcs().len() > 1
-    }
-
     /// Checks the watched keys and runs the program, without storing anything.
     fn run(
         &self,
         snapshot: &mut SlotSnapshot<'_, '_>,
         settings: Settings<'_>,
         transaction: &Transaction,
-        needs_trace: bool,
     ) -> Result<Uncommitted, Stop> {
         let is_unchanged = is_unchanged(snapshot, settings, transaction)?;
         if is_unchanged
@@ -317,9 +311,6 @@ impl Evaluator {
         evaluation.set_account(transaction.account.clone());
         let run = || self.interpreters.run(&mut evaluation, &transaction.program);
         let results = is_unchanged.then(run).transpose()?;
-        if needs_trace {
-            retry::leave_trace(&mut evaluation, 0, transaction, results.as_ref())?;
-        }
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;
         Ok(Uncommitted { results, writes: writes_of(evaluation.finish()), exist })

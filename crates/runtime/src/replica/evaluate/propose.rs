@@ -72,14 +72,7 @@ impl Evaluator {
             let mut replied = 0;
             for transaction in [first].iter().chain(others) {
                 evaluation.set_account(transaction.account.clone());
-                let ran =
-                    self.interpreters.run(&mut evaluation, &transaction.program).and_then(|it| {
-                        if self.is_global(transaction.consistency) {
-                            retry::leave_trace(&mut evaluation, before, transaction, Some(&it))?;
-                        }
-                        Ok(it)
-                    });
-                let results = match ran {
+                let results = match self.interpreters.run(&mut evaluation, &transaction.program) {
                     Ok(results) => results,
                     Err(stop) if done.is_empty() => return Err(stop),
                     // A failed program may have left writes behind.

@@ -52,23 +52,9 @@ pub(crate) fn is_final_and_empty(transaction: &Transaction, outcome: &Transactio
     outcome.stamp == Hlc::ZERO && is_final(transaction, outcome.results.as_ref())
 }
 
-/// Gives a delta to a client's command that must not run again, if the evaluation still has only the
-/// deltas from `before` it.
-pub(super) fn leave_trace(
-    evaluation: &mut Evaluation<'_, impl Snapshot>,
-    before: usize,
-    transaction: &Transaction,
-    results: Option<&Results>,
-) -> Result<(), Stop> {
-    let is_due = evaluation.end_program().0 == before
-        && is_repeatable(transaction.write_id)
-        && is_final(transaction, results);
-    transaction.keys.first().filter(|_| is_due).map_or(Ok(()), |key| evaluation.leave_trace(key))
-}
-
 /// Whether a client's command must not run again, because a repeat could find newer data. Clients
 /// repeat a false condition or an empty pop until it succeeds, and may keep their ID.
-fn is_final(transaction: &Transaction, results: Option<&Results>) -> bool {
+pub(super) fn is_final(transaction: &Transaction, results: Option<&Results>) -> bool {
     if transaction.read_only {
         return false;
     }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use meridian_command::{Action, KeyCommand, Transaction, ValueCommand};
 use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, Entry, Row};
-use meridian_evaluator::{Stop, new_deadline};
+use meridian_evaluator::{Evaluation, Stop, new_deadline};
 use meridian_service::{Outcome, PutOutcome, RequestError, Results, TransactionOutcome};
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
 use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};
 
-use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
+use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored, writes_of};
 use crate::cluster::TableRef;
 use crate::env::invalid;
 use crate::replica::Siblings;
@@ -35,26 +35,29 @@ impl Evaluator {
             return self.stage_row(table, first, transaction, staged).map(Attempt::Done);
         }
         let (level, now) = (transaction.consistency, self.env.wall());
-        self.with_snapshot(
-            table,
-            (self.store.vnode_of(first), level),
-            Some(epoch),
-            now,
-            |snapshot| {
-                let mut settings = self.settings((table, &transaction.table), level, now);
-                if let Some(retried) = retry::earlier_part(snapshot, settings, transaction)? {
-                    return Ok(Attempt::Done(retried));
-                }
-                settings.read_only = transaction.read_only;
-                settings.format = Format::InLane(lane);
-                // The receipt must exist only if the batch commits, so it travels as a delta.
-                let Uncommitted { results, writes, .. } =
-                    self.run(snapshot, settings, transaction, true)?;
-                let group = snapshot.slot.reserve(writes, staged, now);
-                let group = group.map_err(|error| Stop::Aborted(snapshot.error(&error)))?;
-                Ok(Attempt::Done(unstored(snapshot, results, group)))
-            },
-        )
+        let vnode = self.store.vnode_of(first);
+        self.with_snapshot(table, (vnode, level), Some(epoch), now, |snapshot| {
+            let mut settings = self.settings((table, &transaction.table), level, now);
+            if let Some(retried) = retry::earlier_part(snapshot, settings, transaction)? {
+                return Ok(Attempt::Done(retried));
+            }
+            settings.read_only = transaction.read_only;
+            settings.format = Format::InLane(lane);
+            let Uncommitted { results, mut writes, .. } =
+                self.run(snapshot, settings, transaction)?;
+            // The receipt must exist only if the batch commits, so it travels as a delta.
+            if writes.is_empty()
+                && retry::is_repeatable(transaction.write_id)
+                && retry::is_final(transaction, results.as_ref())
+            {
+                let mut evaluation = Evaluation::new(snapshot, settings);
+                evaluation.leave_trace(first)?;
+                writes = writes_of(evaluation.finish());
+            }
+            let group = snapshot.slot.reserve(writes, staged, now);
+            let group = group.map_err(|error| Stop::Aborted(snapshot.error(&error)))?;
+            Ok(Attempt::Done(unstored(snapshot, results, group)))
+        })
     }
 
     /// Stages one put or delete on an LWW or siblings table.

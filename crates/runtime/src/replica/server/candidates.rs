@@ -48,7 +48,7 @@ impl ReplicaServer {
         request: ReadIndexRequest,
         merge_for: impl FnOnce(&ReadIndexRequest) -> Option<M>,
     ) {
-        let Ok(permit) = self.load.peer_limits().blocking.try_claim(holder, 1) else {
+        let Ok(permit) = self.load.peer_limits.blocking.try_claim(holder, 1) else {
             return self.answer_index(caller, Err(Refusal::Overloaded));
         };
         let latest = self.env.now().plus(millis(self.env.options().max_timeout));

@@ -32,7 +32,7 @@ impl ReplicaServer {
         if let Some(read) = at_once(|| read_from(&self.replica, row)) {
             return self.answer_read(caller, answer, read);
         }
-        let Ok(permit) = self.load.peer_limits().cold_reads.try_claim(holder_of(caller.node), 1)
+        let Ok(permit) = self.load.peer_limits.cold_reads.try_claim(holder_of(caller.node), 1)
         else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
@@ -124,8 +124,7 @@ impl ReplicaServer {
 
     /// Replies with a page once it is as durable as the read class requires.
     fn answer_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
-        let Ok(permit) = self.load.peer_limits().blocking.try_claim(holder_of(caller.node), 1)
-        else {
+        let Ok(permit) = self.load.peer_limits.blocking.try_claim(holder_of(caller.node), 1) else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         self.block(move |this| {

@@ -114,12 +114,7 @@ impl ReplicaServer {
         let copy = encode(caller.call, caller.trace, PeerBody::Request(write));
         for node in nodes {
             // If forwarding fails, the coordinator misses the acknowledgement and stores a hint.
-            if let Err(why) = self.rpc.send(node, caller.class, copy.clone()) {
-                tracing::debug!(
-                    peer = %self.cluster.name_of(node), ?why,
-                    "cannot forward a replica write"
-                );
-            }
+            self.rpc.tell(node, caller.class, copy.clone(), "a forwarded replica write");
         }
     }
 

@@ -1,13 +1,15 @@
 //! One vnode's acceptor, tied to the store: votes are written to the WAL, and committed groups to
 //! the rows.
 
+use bytes::Bytes;
+use meridian_coordinator::dedup::HomeVotes;
 use meridian_coordinator::leadership::{
-    DotRange, Earlier, Ledger, PendingGroup, Promise, Term, VnodeAcceptor, VnodeVote,
+    DotRange, Earlier, Ledger, PendingGroup, Probe, Promise, Term, VnodeAcceptor, VnodeVote,
 };
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::VnodeClock;
 use meridian_store::{Commit, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, Millis, RowKey, TableId, WriteId};
+use meridian_types::{ConflictPolicy, DcId, Epoch, Millis, RowKey, TableId, WriteId};
 use meridian_wire::replica::{encode_reply, encode_vote_record};
 
 use super::{Place, Votes};
@@ -118,7 +120,7 @@ impl<'a> Voter<'a> {
         if let Some(command @ (_, key, id)) = command {
             let (known, forgotten) = self.votes.store.recall_command(command, env.wall());
             memory_ms = memory_ms.min(env.wall().since(forgotten));
-            may_lack_receipt = !self.votes.replica.can_deny(self.place, id);
+            may_lack_receipt = !self.votes.replica.can_deny(self.place, id, env.wall());
             let applied =
                 known.map(|it| earlier_reply(&it).map_or(Earlier::Unanswered, Earlier::Replied));
             let pending =
@@ -127,7 +129,27 @@ impl<'a> Voter<'a> {
                 applied.or_else(|| Some(Earlier::Pending(DotRange::of(&pending?.writes)?.first)));
         }
         let vote = (vote.ballot.term != *promised).then(|| vote.clone());
-        Promise { vote, earlier, memory_ms, may_lack_receipt }
+        Promise { vote, earlier, memory_ms, may_lack_receipt, home: None }
+    }
+
+    /// The answer to a probe that asks only about a command, and may propose its home.
+    pub(crate) fn report_command(&self, probe: &Probe) -> Option<Promise> {
+        let (table, key, id) = probe.command.clone()?;
+        let promise = self.report(Some((table, &key, id)));
+        let (store, name, now) =
+            (&self.votes.store, HomeVotes::receipt_id(id), self.votes.env.wall());
+        let vote = |proposed: DcId| {
+            if let Some(kept) = store.recall_command((table, &key, name), now).0 {
+                let kept = kept.reply()?.value.downcast_ref::<Bytes>()?;
+                return Some(DcId(u16::from_be_bytes(kept[..].try_into().ok()?)));
+            }
+            // It may have lost a vote for another home.
+            self.votes.replica.can_deny(self.place, id, now).then_some(())?;
+            let row = RowKey { keyspace: probe.keyspace, table, vnode: probe.vnode, key };
+            store.store_receipt((&row, name), (None, &proposed.0.to_be_bytes()), now).ok()?;
+            Some(proposed)
+        };
+        Some(Promise { vote: None, home: probe.home.and_then(vote), ..promise })
     }
 
     /// Takes office with the votes of a majority, whose writes this replica has.

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use meridian_base::boxed::pin_with;
 use meridian_coordinator::message::NamedWrite;
-use meridian_crdt::Dot;
+use meridian_crdt::{Context, Dot};
 use meridian_service::{CallContext, RequestError};
-use meridian_store::{LocalWrite, Minted};
-use meridian_types::{ConsistencyLevel, RowKey, WriteId};
+use meridian_store::{LocalWrite, Minted, Store};
+use meridian_types::{ConsistencyLevel, Millis, NodeId, RowKey, WriteId};
 
 use super::{LeaderRouter, Offers};
-use crate::cluster::TableRef;
+use crate::cluster::{ClusterView, TableRef};
 use crate::command::{ValueCommand, ValueReply};
-use crate::coordinate::Waiting;
+use crate::coordinate::{Candidates, Waiting};
 use crate::env::Env;
 use crate::load::{Load, interruption};
-use crate::replica::Replica;
+use crate::repair::CatchUp;
+use crate::replica::{Place, Replica};
 use crate::write::commit::{Task, row_of};
 use crate::write::evaluate::RowEvaluator;
 use crate::write::group::Deltas;
@@ -25,6 +25,9 @@ use crate::write::scope::Scope;
 /// Mints plain writes on this replica. One that may be repeated is offered to witnesses first.
 pub(crate) struct DirectWrites {
     pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) catch_up: Arc<CatchUp>,
     pub(crate) load: Arc<Load>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) write_coordinator: Arc<WriteCoordinator>,
@@ -43,6 +46,11 @@ impl DirectWrites {
     ) -> Result<(ValueReply, Option<Dot>), RequestError> {
         let (keyspace, level) = (table.def.keyspace, command.level);
         if let Some(seen) = scope.session.and_then(|it| it.need(keyspace, vnode, level).dots) {
+            if !matches!(level, ConsistencyLevel::LocalOne | ConsistencyLevel::LocalQuorum) {
+                let until = scope.budget.half(self.env.now()).deadline();
+                let replicas = table.keyspace.placement.replicas(vnode).all();
+                Box::pin(self.fetch((keyspace, vnode), &seen, replicas, until)).await;
+            }
             Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
         }
         let edit = self.rows.edit_of(table, command).await?;
@@ -63,14 +71,18 @@ impl DirectWrites {
         // No coordinator takes a write at ALL to a second minter, but a client may.
         let is_final =
             level == ConsistencyLevel::All && command.write_id.is_some_and(WriteId::is_internal);
-        if scope.origin.may_repeat && !is_final && scope.origin.attempt.is_none() {
-            own = self.leaders.write_attempt((table, vnode, level), self.env.id());
+        if scope.origin.may_repeat
+            && !is_final
+            && scope.origin.attempt.is_none()
+            && let Some(id) = command.write_id
+        {
+            own = self.leaders.write_attempt((table, vnode, level), id, self.env.id());
         }
         interruption::check(&self.env, budget, level)?;
         let put = if let Some(attempt) =
             scope.origin.attempt.or(own.as_ref()).and_then(|it| Some((it, claim.take()?)))
         {
-            pin_with(|| self.offers.put_row(budget, (table, row), (write, level), attempt)).await?
+            self.offers.put_row(budget, (table, row), (write, level), attempt).await?
         } else {
             self.mint(&budget.left(self.env.now()), table, row, write, level)?
         };
@@ -81,6 +93,22 @@ impl DirectWrites {
         }
         let context = self.rows.written_context(table, command, written.done.dot, written.context);
         Ok((ValueReply { context, stamp: written.done.stamp, ..reply }, Some(written.done.dot)))
+    }
+
+    /// Pulls what a session has seen from the replicas that wrote it, or else from any other. The write
+    /// cannot go there instead, because its repeat would not look for it in another datacenter.
+    async fn fetch(&self, place: Place, seen: &Context, replicas: &[NodeId], until: Millis) {
+        let missing = seen.stripped(&self.store.clock(place.0, place.1));
+        let mut sources = Candidates::from(replicas);
+        sources.retain(|node| *node != self.env.id() && self.cluster.is_alive(*node));
+        sources.sort_by_key(|node| !missing.dots().actors().any(|it| it.0.node == *node));
+        for node in sources {
+            if self.env.now() >= until
+                || self.catch_up.reach(place.0, place.1, seen, node, until).await
+            {
+                return;
+            }
+        }
     }
 
     /// Stores a write under a new dot, unless it cannot meet its level, and starts to replicate it.

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use futures::stream;
-use futures::stream::StreamExt;
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, Reserve, VnodeDot};
 use meridian_crdt::{Context, Delta, Entry, fingerprint};
 use meridian_service::{Effect, RequestError};
@@ -145,7 +143,8 @@ impl Intents {
         match kept.await {
             Ok(Ok(())) => Ok(stamp),
             Ok(Err(HintError::IntentsFull { .. })) => {
-                Err(RequestError::Overloaded { queue: "intents", limit: self.intent_limit() })
+                let limit = self.env.options().hints.intent_bytes.try_into().unwrap_or(usize::MAX);
+                Err(RequestError::Overloaded { queue: "intents", limit })
             }
             Ok(Err(error)) => {
                 self.health.note_storage_failure(&error);
@@ -205,8 +204,8 @@ impl Intents {
             let (gone, page): (Vec<_>, Vec<_>) = page.into_iter().partition(is_gone);
             self.remove(&Vec::from_iter(gone.iter().map(|(id, intent)| (*id, &intent.row))))?;
             let unsent = Vec::from_iter(page.iter().filter(|it| it.1.dot.is_none()).map(|it| it.0));
-            let named: Vec<_> = page.into_iter().map(|(id, it)| self.name(id, it)).collect();
-            let named: Vec<_> = stream::iter(named).buffered(PAGE).collect().await;
+            let named =
+                join_all(Vec::from_iter(page.into_iter().map(|(id, it)| self.name(id, it)))).await;
             // The dots must be durable before the first delta leaves, because a forgotten dot would
             // be released.
             if let Ok(flushed) = self.off_thread(|this| this.hints.log().flush()).await {
@@ -293,18 +292,7 @@ impl Intents {
             let taken = this.intent_calls.take(&**this.hints.log(), id, call, &named)?;
             Ok::<_, HintError>(taken.then_some(named))
         });
-        match taken.await {
-            Ok(Ok(named)) => named,
-            Ok(Err(error)) => {
-                self.health.note_storage_failure(&error);
-                None
-            }
-            Err(_) => None,
-        }
-    }
-
-    fn intent_limit(&self) -> usize {
-        usize::try_from(self.env.options().hints.intent_bytes).unwrap_or(usize::MAX)
+        self.health.check_job(taken.await)?
     }
 }
 

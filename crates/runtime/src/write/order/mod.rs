@@ -27,6 +27,7 @@
 
 mod batchlog;
 mod direct;
+mod home;
 mod intents;
 mod logged;
 mod offer;
@@ -37,14 +38,15 @@ mod rivals;
 mod staging;
 mod vote;
 
-pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
+pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog};
 pub(crate) use direct::DirectWrites;
+pub(super) use home::Home;
+pub(crate) use home::Homes;
 pub(crate) use intents::{IntentCalls, Intents};
 pub(crate) use logged::LoggedWrites;
 pub(crate) use offer::{Offer, Offers};
 pub(crate) use paxos::{Claims, SerialOps, SerialUpkeep, Target, quorum_of, scope_of};
 pub(crate) use pending::PendingWrites;
-pub(super) use receipts::Needs;
 pub(crate) use receipts::Receipts;
 pub(crate) use staging::{
     Committed, Gate, HoldResolver, PartPlan, Precondition, ReplicatedParts, Revision,

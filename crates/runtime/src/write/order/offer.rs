@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::dedup::{Holders, Lookup, Pledge, Report, Verdict};
 use meridian_coordinator::message::{
@@ -86,13 +85,13 @@ impl Offer {
 
     /// Stores what a witness has: this delta, with which `put` continues, or that of another attempt.
     pub(in crate::write) fn accept(self: Box<Self>, put: Call, rival: Option<Delta>) {
-        let (offers, NamedWrite { row, delta, write_id }) =
-            (Arc::clone(&self.offers), self.write.clone());
-        let (delta, now) = (rival.unwrap_or(delta), offers.env.wall());
-        match offers.replica.timed(&row, |it| it.apply_at_once(&row, &delta, write_id, now)) {
+        let (NamedWrite { row, delta, write_id }, now) = (&self.write, self.offers.env.wall());
+        let (delta, id) = (rival.unwrap_or_else(|| delta.clone()), *write_id);
+        match self.offers.replica.timed(row, |it| it.apply_at_once(row, &delta, id, now)) {
             Some(applied) => self.stored(put, delta, applied),
-            None => offers.block(move |this| {
-                let applied = this.replica.timed(&row, |it| it.apply(&row, &delta, write_id, now));
+            None => Arc::clone(&self.offers).block(move |this| {
+                let row = &self.write.row;
+                let applied = this.replica.timed(row, |it| it.apply(row, &delta, id, now));
                 self.stored(put, delta, applied);
             }),
         }
@@ -118,14 +117,14 @@ impl Offer {
 }
 
 /// Abandons an offer that is dropped before it is sent. No witness needs to withdraw it.
-struct Unsent(Option<Offer>);
+struct Unsent(Option<Box<Offer>>);
 
 impl Drop for Unsent {
     fn drop(&mut self) {
         if let Some(mut offer) = self.0.take() {
             offer.claim = None;
             offer.attempt.witnesses.clear();
-            Box::new(offer).abandon();
+            offer.abandon();
         }
     }
 }
@@ -204,11 +203,10 @@ impl Offers {
         (attempt, claim): (&WriteAttempt, WriteClaim),
     ) -> Result<Waiting<PutAnswer>, RequestError> {
         self.replica.check_writable()?;
-        let call = budget.left(self.env.now());
+        let (mut call, now) = (budget.left(self.env.now()), self.env.wall());
         let plan = self.writes.plan(&call, table, row.vnode, level)?;
         let epoch = plan.epochs.of(self.env.dc());
-        let minted =
-            self.store.offer(&row, LocalWrite { epoch: Some(epoch), ..write }, self.env.wall());
+        let minted = self.store.offer(&row, LocalWrite { epoch: Some(epoch), ..write }, now);
         let minted = minted.map_err(|error| self.replica.request_error(&error, level))?;
         self.load.note_stored(table);
         let id = claim.id();
@@ -218,7 +216,7 @@ impl Offers {
             return Ok(self.writes.replicate(&call, Deltas::of_row(write), stored).answer);
         }
         let named = attempt.witnesses.iter().map(|it| it.node);
-        let mut offer = Offer {
+        let mut offer = Box::new(Offer {
             offers: Arc::clone(self),
             write: write.clone(),
             attempt: attempt.clone(),
@@ -234,8 +232,8 @@ impl Offers {
                 tally: plan.tally.clone(),
             },
             claim: Some(claim),
-        };
-        if let Some(inquiry) = self.choose_witnesses(&mut offer, id) {
+        });
+        if let Some(inquiry) = self.choose_witnesses(&mut offer, id, now) {
             offer = match Box::pin(self.confirm_new(offer, &write, inquiry)).await? {
                 Ok(offer) => offer,
                 Err(delta) => {
@@ -244,9 +242,9 @@ impl Offers {
                     return Ok(self.writes.replicate(&call, rival, decided).answer);
                 }
             };
+            call = budget.left(self.env.now());
         }
-        let call = budget.left(self.env.now());
-        let offered = LocalState::Offered { plan, offer: Box::new(offer) };
+        let offered = LocalState::Offered { plan, offer };
         let answer = self.writes.replicate(&call, Deltas::of_row(write.clone()), offered).answer;
         let answer = answer.written(level).await;
         // If another attempt has been stored instead, its delta is brought to the level.
@@ -266,7 +264,7 @@ impl Offers {
     /// The first witness to accept an offer decides it, so its denial and this replica's must make
     /// the write new. If they may not, it returns whom to ask first: among four or more replicas,
     /// while the vnode moves, or if this replica or every witness is rebuilding.
-    fn choose_witnesses(&self, offer: &mut Offer, id: WriteId) -> Option<Inquiry> {
+    fn choose_witnesses(&self, offer: &mut Offer, id: WriteId, now: Millis) -> Option<Inquiry> {
         if id.is_internal() {
             let nobody = || Inquiry { holders: Holders::any_of([]), needs_pledges: false };
             return offer.witnesses.is_empty().then(nobody);
@@ -284,7 +282,7 @@ impl Offers {
         let needs_pledges = offer.witnesses.iter().any(|it| Pledge::is_needed(&holders, me, *it))
             || offer.claim.as_ref().is_some_and(|it| it.pledge.is_some());
         let suffice =
-            has_intact && !needs_pledges && self.replica.can_deny((*keyspace, *vnode), id);
+            has_intact && !needs_pledges && self.replica.can_deny((*keyspace, *vnode), id, now);
         (!suffice).then_some(Inquiry { holders, needs_pledges })
     }
 
@@ -293,10 +291,10 @@ impl Offers {
     /// which they have not seen yet.
     async fn confirm_new(
         &self,
-        offer: Offer,
+        offer: Box<Offer>,
         write: &NamedWrite,
         Inquiry { holders, needs_pledges }: Inquiry,
-    ) -> Result<Result<Offer, Delta>, RequestError> {
+    ) -> Result<Result<Box<Offer>, Delta>, RequestError> {
         let (call, epoch) = (offer.call, offer.epoch);
         let mut failure = Failure { write: false, ..offer.failure.clone() };
         // An offer without a witness is never sent.
@@ -329,10 +327,8 @@ impl Offers {
             Verdict::New => unsent.0.take_if(|it| !it.witnesses.is_empty()),
             Verdict::Unknown => None,
         };
-        sendable.map(Ok).ok_or_else(|| {
-            self.layout_chain.note_owners(&write.row, &failure);
-            failure.into_error(self.cluster.topology())
-        })
+        let place = (write.row.keyspace, write.row.vnode);
+        sendable.map(Ok).ok_or_else(|| self.layout_chain.error_of(place, failure))
     }
 
     /// Stores an unanswered offer if any replica has, and otherwise counts its dot as unused. The dot
@@ -387,13 +383,7 @@ impl Offers {
             Verdict::Unknown => return None,
         }
         // A witness may have passed the write on before it lost it.
-        let others = self.cluster.reachable_others((dot.keyspace, dot.vnode))?;
-        let ask = |node| self.rpc.ask_replica(call, node, ReplicaRequest::Holds(vec![dot]));
-        let replies = join_all(others.into_iter().map(ask)).await;
-        replies.into_iter().try_fold(false, |found, (_, reply)| match reply {
-            Some(ReplicaReply::Held(held)) => Some(found || held == [true]),
-            _ => None,
-        })
+        rivals::is_held_elsewhere(&self.cluster, &self.rpc, call, dot).await
     }
 }
 

@@ -1,11 +1,15 @@
 //! Asks the local replicas about a client's write that is new to the one that gave it a dot, which
 //! may have missed an earlier attempt. That attempt's delta is the write's *rival*.
 
+use std::sync::Arc;
+
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
 use meridian_coordinator::leadership::Electorate;
-use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply};
+use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply, ReplicaRequest, VnodeDot};
 use meridian_crdt::{Delta, fingerprint};
+use meridian_service::CallContext;
 use meridian_types::{DcId, NodeId};
 
 use crate::cluster::ClusterView;
@@ -26,12 +30,12 @@ pub(super) fn holders_of(cluster: &ClusterView, write: &NamedWrite, here: DcId) 
 /// What a replica can have of an earlier attempt.
 pub(super) trait Trace: Sized {
     /// `None` if the reply says nothing about the write.
-    fn report(from: NodeId, reply: ReplicaReply) -> Option<Report<Self>>;
+    fn report(reply: ReplicaReply) -> Option<Report<Self>>;
 }
 
 /// A rival, from the reply to `FindRival`. It has a fingerprint for a value.
 impl Trace for Delta {
-    fn report(_: NodeId, reply: ReplicaReply) -> Option<Report<Self>> {
+    fn report(reply: ReplicaReply) -> Option<Report<Self>> {
         match reply {
             ReplicaReply::Named(rival) => Some(Report::Stored(rival)),
             ReplicaReply::Held(_) | ReplicaReply::Contested => Some(Report::Absent),
@@ -88,7 +92,7 @@ impl<T: Trace> Search<T> {
                 if matches!(reply, ReplicaReply::Contested) {
                     self.lookup.contest();
                 }
-                if let Some(report) = T::report(node, reply) {
+                if let Some(report) = T::report(reply) {
                     self.lookup.record(node, report);
                 }
             }
@@ -106,4 +110,20 @@ pub(super) fn restore(verdict: Verdict<Delta>, own: &Delta) -> Verdict<Delta> {
     let Verdict::Repeated(rival) = &verdict else { return verdict };
     fingerprint::restore(rival, own.entry.value.as_ref())
         .map_or(Verdict::Unknown, Verdict::Repeated)
+}
+
+/// Whether another replica has a dot; `None` unless all answer.
+pub(super) async fn is_held_elsewhere(
+    cluster: &ClusterView,
+    rpc: &Arc<Rpc>,
+    call: &CallContext,
+    dot: VnodeDot,
+) -> Option<bool> {
+    let others = cluster.reachable_others((dot.keyspace, dot.vnode))?;
+    let ask = |node| rpc.ask_replica(call, node, ReplicaRequest::Holds(vec![dot]));
+    let replies = join_all(others.into_iter().map(ask)).await;
+    replies.into_iter().try_fold(false, |found, (_, reply)| match reply {
+        Some(ReplicaReply::Held(held)) => Some(found || held == [true]),
+        _ => None,
+    })
 }

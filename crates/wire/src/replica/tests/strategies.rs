@@ -216,7 +216,7 @@ pub(super) fn attempt() -> impl Strategy<Value = WriteAttempt> {
             coordinator: NodeId(it.0),
             minter: NodeId(it.1),
             sent: Hlc(it.2),
-            witnesses,
+            witnesses: witnesses.into(),
         },
     )
 }

@@ -30,7 +30,7 @@ use tokio::sync::{OnceCell, oneshot};
 
 use super::{Batchlog, LANES, logged, stripe_of};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Spawner, millis, spawner};
+use crate::env::{Env, Health, Spawner, failure, spawner};
 use crate::net::{Rpc, RpcError, encode};
 use crate::repair::{PendingFloor, PendingLog};
 use crate::write::group::Deltas;
@@ -67,6 +67,8 @@ pub(crate) struct BatchRequest {
     pub(crate) plan: BatchPlan,
     /// The deltas of staged parts. They are logged with the writes, and the caller commits them.
     pub(crate) staged: Vec<NamedWrite>,
+    /// Set if an earlier attempt was logged on nodes that may be out of reach. No write gets a new dot then.
+    pub(crate) is_repeat: bool,
 }
 
 /// Unregisters a running batch, however its task ends.
@@ -107,10 +109,7 @@ impl BatchCoordinator {
         let level = batching.level;
         let (reply, answer) = oneshot::channel();
         self.spawn(move |this| this.drive(batching, reply));
-        answer.await.unwrap_or_else(|_ended| {
-            let why = "the node stopped".to_owned();
-            Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
-        })
+        answer.await.unwrap_or_else(|_ended| Err(failure(level, "the node stopped", true)))
     }
 
     /// Reserves a dot, or finds an attempt that the replica has missed.
@@ -118,7 +117,7 @@ impl BatchCoordinator {
         &self,
         replica: NodeId,
         request: Reserve,
-        level: ConsistencyLevel,
+        &BatchRequest { level, is_repeat, .. }: &BatchRequest,
         may_repeat: &OnceCell<bool>,
     ) -> Result<ReplicaReply, RpcError> {
         let (row, id, value) = (request.row.clone(), request.write_id, request.fingerprint.clone());
@@ -134,27 +133,27 @@ impl BatchCoordinator {
         let find = || Box::pin(self.pending.missed_attempt(&write, level));
         // One write tells whether the batch repeats a completed one, because a majority then has each
         // write. The batchlog nodes recognise an incomplete one.
-        if !*may_repeat.get_or_init(|| async { find().await != Verdict::New }).await {
+        if !*may_repeat.get_or_init(|| async { is_repeat || find().await != Verdict::New }).await {
             return Ok(reply);
         }
         Ok(match find().await {
-            Verdict::New => reply,
+            Verdict::New if !is_repeat => reply,
             Verdict::Repeated(rival) => ReplicaReply::Named(rival),
             // The silent replicas may have the write. The next one is asked for a dot.
-            Verdict::Unknown => ReplicaReply::Refused(Refusal::GivenUp),
+            Verdict::New | Verdict::Unknown => ReplicaReply::Refused(Refusal::GivenUp),
         })
     }
 
     async fn batch_event(
-        self: Arc<Self>,
+        &self,
         action: BatchAction,
-        batching: Arc<BatchRequest>,
-        reasons: Arc<Mutex<FailureReasons>>,
-        may_repeat: Arc<OnceCell<bool>>,
+        batching: &BatchRequest,
+        reasons: &Mutex<FailureReasons>,
+        may_repeat: &OnceCell<bool>,
     ) -> BatchEvent {
         match action {
             BatchAction::Reserve { write, at: from, request } => {
-                match self.reserve(from, request, batching.level, &may_repeat).await {
+                match self.reserve(from, request, batching, may_repeat).await {
                     Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
                         BatchEvent::Reserved { write, from, dot, context, not_below }
                     }
@@ -232,15 +231,8 @@ impl BatchCoordinator {
             }
             let body = PeerBody::Request(ReplicaRequest::ForgetBatches(ids));
             let message = encode(self.rpc.next_call(), None, body);
-            if let Err(why) = self.rpc.send(holder, Class::Background, message) {
-                // That node finds out when it replays them.
-                tracing::debug!(
-                    peer = self.cluster.name_of(holder),
-                    ?why,
-                    "cannot ask the peer to remove batchlog records; it will remove them after \
-                     replay"
-                );
-            }
+            // If this is lost, that node finds out when it replays them.
+            self.rpc.tell(holder, Class::Background, message, "the removal of batchlog records");
         }
     }
 
@@ -303,9 +295,7 @@ impl BatchCoordinator {
             let id = batch.id;
             let replaced =
                 self.off_thread(move |this| this.batchlog.replace(id, writes, this.env.wall()));
-            if let Ok(Err(error)) = replaced.await {
-                self.health.note_storage_failure(&error);
-            }
+            self.health.check_job(replaced.await);
         }
     }
 
@@ -316,7 +306,6 @@ impl BatchCoordinator {
         reply: oneshot::Sender<Result<BatchDone, RequestError>>,
     ) {
         let staged = std::mem::take(&mut batching.staged);
-        let batching = Arc::new(batching);
         let id = batching.plan.id;
         let mut actions = Vec::new();
         let (plan, now) = (batching.plan.clone(), self.env.now());
@@ -324,12 +313,9 @@ impl BatchCoordinator {
         let machine = Arc::new(Mutex::new(machine));
         self.batchlog.running.lock(stripe_of(id)).insert(id, Arc::clone(&machine));
         let run = Run { batches: Arc::clone(&self), id, machine };
-        let reasons = Arc::new(Mutex::new(FailureReasons::default()));
-        let may_repeat = Arc::default();
-        let mut reply = Some(reply);
-        let mut works: FuturesUnordered<BoxFuture<'static, BatchEvent>> = FuturesUnordered::new();
-        let wake = |at: Millis| -> BoxFuture<'static, BatchEvent> {
-            let env = Arc::clone(&self.env);
+        let (reasons, may_repeat) = (Mutex::new(FailureReasons::default()), OnceCell::new());
+        let (mut reply, mut works, env) = (Some(reply), FuturesUnordered::new(), &self.env);
+        let wake = |at: Millis| -> BoxFuture<'_, BatchEvent> {
             let grace_ms = GRACE_MS.min(at.since(env.now()));
             Box::pin(async move {
                 env.sleep(Millis(at.0 - grace_ms)).await;
@@ -357,13 +343,7 @@ impl BatchCoordinator {
                         return;
                     }
                     action => {
-                        let (batching, reasons) = (Arc::clone(&batching), Arc::clone(&reasons));
-                        let event = Arc::clone(&self).batch_event(
-                            action,
-                            batching,
-                            reasons,
-                            Arc::clone(&may_repeat),
-                        );
+                        let event = self.batch_event(action, &batching, &reasons, &may_repeat);
                         works.push(Box::pin(event));
                     }
                 }
@@ -485,34 +465,24 @@ struct FailureReasons {
     future_row: bool,
 }
 
-fn error_of(
-    failure: BatchFailure,
-    level: ConsistencyLevel,
-    reasons: FailureReasons,
-) -> RequestError {
-    if reasons.behind && matches!(failure, BatchFailure::NotReserved(_)) {
+fn error_of(cause: BatchFailure, level: ConsistencyLevel, reasons: FailureReasons) -> RequestError {
+    if reasons.behind && matches!(cause, BatchFailure::NotReserved(_)) {
         return RequestError::SessionBehind { level };
     }
-    if let (true, BatchFailure::NotReserved(at)) = (reasons.future_row, failure) {
+    if let (true, BatchFailure::NotReserved(at)) = (reasons.future_row, cause) {
         let why = format!(
             "a wrong clock gave the key of write {at} a timestamp in the future; nothing was \
              written; write that key outside an atomic batch"
         );
         return RequestError::Failed { level, acks: Vec::new(), why, write: false };
     }
-    if reasons.overloaded && !failure.is_unknown() {
+    if reasons.overloaded && !cause.is_unknown() {
         let limit = usize::try_from(MAX_BATCH_BYTES).unwrap_or(usize::MAX);
         return RequestError::Overloaded { queue: "atomic batches", limit };
     }
-    if let BatchFailure::Unknown { writes: 0, .. } = failure {
-        let why = "too few batchlog nodes answered in time".to_owned();
-        return RequestError::Failed { level, acks: Vec::new(), why, write: true };
+    if let BatchFailure::Unknown { writes: 0, .. } = cause {
+        return failure(level, "too few batchlog nodes answered in time", true);
     }
-    let (why, write) = (failure.to_string(), failure.is_unknown());
+    let (why, write) = (cause.to_string(), cause.is_unknown());
     RequestError::Failed { level, acks: Vec::new(), why, write }
-}
-
-/// When a batch must be decided.
-pub(crate) fn batch_deadline(now: Millis, call: &CallContext) -> Millis {
-    now.plus(millis(call.timeout))
 }

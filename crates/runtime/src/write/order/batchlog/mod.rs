@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use crate::env::Striped;
 use finishing::Finishing;
 
-pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
+pub(crate) use coordinator::{BatchCoordinator, BatchRequest};
 
 /// The number of released dots that a stripe remembers, so that a batch with such a dot is refused
 /// if it arrives late. A batch is in transit for seconds.

@@ -14,7 +14,7 @@ use super::round::corrupt;
 use super::target::Target;
 use super::upkeep::SerialUpkeep;
 use crate::cluster::TableRef;
-use crate::env::millis;
+use crate::env::{invalid, millis};
 use crate::load::Budget;
 use crate::paxos::{Bid, Cell, DecidedWrite, Mode, Needs, is_separate};
 use crate::replica::Update;
@@ -48,10 +48,6 @@ impl Change for HandOver {
             false => Next::Refuse,
         }
     }
-}
-
-fn invalid(what: &'static str, why: impl Into<String>) -> RequestError {
-    RequestError::InvalidArgument { what, why: why.into() }
 }
 
 impl SerialUpkeep {

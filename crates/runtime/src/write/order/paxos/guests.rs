@@ -74,7 +74,7 @@ impl SerialOps {
         };
         let first_is_far = || {
             let proposers =
-                self.leaders.leaders(&target.table, target.key.row.vnode, target.level());
+                self.leaders.leaders((&target.table, target.key.row.vnode, target.level()));
             proposers.is_ok_and(|all| all.first().is_some_and(|it| !self.cluster.is_near(*it)))
         };
         target.key.scope == Scope::Cluster

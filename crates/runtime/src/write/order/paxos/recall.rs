@@ -73,11 +73,7 @@ impl SerialOps {
             return Verdict::Unknown;
         }
         let holders = Holders::Majority(Electorate::among(&target.key.acceptors));
-        match self.receipts.find(context, (&target.key.row, id), holders).await {
-            Verdict::Repeated(it) => it.stamp.map_or(Verdict::Unknown, Verdict::Repeated),
-            Verdict::New => Verdict::New,
-            Verdict::Unknown => Verdict::Unknown,
-        }
+        self.receipts.find(context, (&target.key.row, id), holders).await
     }
 }
 

@@ -27,7 +27,6 @@ use meridian_crdt::{Delta, Entry, fingerprint};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
 use meridian_types::{BatchId, ConflictPolicy, ConsistencyLevel, KeptAs, NodeId, RowName};
-use meridian_wire::replica::PeerBody;
 
 use self::queued::QueuedRows;
 use super::Receipts;
@@ -126,11 +125,7 @@ impl PendingWrites {
         if to == self.env.id() {
             return Ok(self.serve_pending(to, request).await);
         }
-        let body = PeerBody::Request(request);
-        match self.rpc.ask(to, class, None, body, TIMEOUT_MS).await? {
-            PeerBody::Reply(reply) => Ok(reply),
-            _ => Err(RpcError::Down),
-        }
+        self.rpc.request((to, class), None, request, TIMEOUT_MS).await
     }
 
     /// Sends pending writes to the replicas that lack them, and returns which replicas then have
@@ -225,14 +220,15 @@ impl PendingWrites {
         if holders.nodes().is_empty() {
             holders = rivals::holders_of(&self.cluster, write, self.env.dc());
         }
-        let needs_majority = match (self.receipts.distant_holders(&write.row, id, level), &holders)
-        {
+        let is_global = level == ConsistencyLevel::Quorum;
+        let distant = is_global.then(|| self.receipts.distant_holders(&write.row, id)).flatten();
+        let needs_majority = match (distant, &holders) {
             (Some(all), _) => {
                 holders = all;
                 true
             }
             // A node of the last release does not tell, and QUORUM must not fail for that.
-            (None, Holders::Majority(local)) if level == ConsistencyLevel::Quorum => {
+            (None, Holders::Majority(local)) if is_global => {
                 local.is_majority(|node| self.cluster.is_alive(node))
             }
             (None, _) => is_ordered(level),
@@ -398,35 +394,13 @@ impl PendingWrites {
             self.env.pause(ASK_EVERY_MS).await;
             let mut after: Option<ReservedDot> = None;
             loop {
-                let now = self.env.wall();
-                let page = self.store.unused_reservations(
-                    after.as_ref(),
-                    ASKED_AT_ONCE,
-                    ASK_AFTER_MS,
-                    now,
-                );
+                let (from, now) = (after.as_ref(), self.env.wall());
+                let page = self.store.unused_reservations(from, ASKED_AT_ONCE, ASK_AFTER_MS, now);
                 let Some(last) = page.last() else { break };
                 after = Some(last.clone());
-                let asked = page.into_iter().map(|reserved| self.settle_reservation(reserved));
-                let asked: Vec<_> = asked.collect();
-                stream::iter(asked).buffered(ASKED_AT_ONCE).collect::<()>().await;
+                join_all(page.into_iter().map(|reserved| self.settle_reservation(reserved))).await;
             }
         }
-    }
-
-    async fn is_on_no_replica(self: &Arc<Self>, dot: VnodeDot) -> bool {
-        let Some(others) = self.cluster.reachable_others((dot.keyspace, dot.vnode)) else {
-            return false;
-        };
-        for node in others {
-            let answer = self
-                .ask_about_pending(node, Class::Background, ReplicaRequest::Holds(vec![dot]))
-                .await;
-            if !matches!(answer, Ok(ReplicaReply::Held(held)) if held == [false]) {
-                return false;
-            }
-        }
-        true
     }
 
     /// Counts an unneeded dot as seen. The node that requested it is asked first: once it has
@@ -448,13 +422,14 @@ impl PendingWrites {
             }
         }
         // A dead node may have delivered the write to another replica.
-        if !dead.is_empty() && !self.is_on_no_replica(dot).await {
+        let (cluster, call) = (&self.cluster, self.env.new_call());
+        if !dead.is_empty()
+            && rivals::is_held_elsewhere(cluster, &self.rpc, &call, dot).await != Some(false)
+        {
             return;
         }
         let given_up = self.off_thread(move |this| this.store.give_up_reserved(&reserved)).await;
-        if let Ok(Err(error)) = given_up {
-            self.health.note_storage_error(&error);
-        }
+        self.health.check_job(given_up);
     }
 }
 

@@ -8,7 +8,7 @@ use meridian_coordinator::message::{
 };
 use meridian_coordinator::stage::Inquiry;
 use meridian_crdt::Delta;
-use meridian_store::{BatchError, HintError, Reserved, Reserving};
+use meridian_store::{BatchError, Reserved, Reserving};
 use meridian_types::{Hlc, KeptAs, NodeId, RowKey};
 
 use super::PendingWrites;
@@ -20,8 +20,7 @@ use crate::write::order::batchlog::BatchlogError;
 impl PendingWrites {
     /// Answers a request about a pending write in a new task, because most wait for the disk.
     pub(crate) fn pending_asked(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
-        let Ok(permit) = self.load.peer_limits().pending.try_claim(holder_of(caller.node), 1)
-        else {
+        let Ok(permit) = self.load.peer_limits.pending.try_claim(holder_of(caller.node), 1) else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         self.spawn(move |this| async move {
@@ -112,14 +111,13 @@ impl PendingWrites {
         from: NodeId,
         inquiry: Inquiry,
     ) -> Result<ReplicaReply, Refusal> {
-        let answer = move |this: &Arc<Self>| {
-            this.batchlog.inquire(inquiry).map_err(|it| Refusal::Storage(it.to_string()))
-        };
         if inquiry.part.is_none() {
-            return answer(self);
+            return self.batchlog.inquire(inquiry).map_err(|it| Refusal::Storage(it.to_string()));
         }
-        let _turn = self.load.peer_limits().inquiries.claim(holder_of(from), 1).await;
-        self.off_thread(answer).await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?
+        let _turn = self.load.peer_limits.inquiries.claim(holder_of(from), 1).await;
+        self.try_off_thread(move |this| this.batchlog.inquire(inquiry))
+            .await
+            .map_err(Refusal::Storage)
     }
 
     async fn held(self: &Arc<Self>, dots: Vec<VnodeDot>) -> Result<ReplicaReply, Refusal> {
@@ -161,16 +159,14 @@ impl PendingWrites {
         kept_as: KeptAs,
         dot: VnodeDot,
     ) -> Result<bool, Refusal> {
-        let failed = |error: HintError| Refusal::Storage(error.to_string());
-        let _turn = self.load.peer_limits().inquiries.claim(holder_of(from), 1).await;
-        let needed = self.off_thread(move |this| match kept_as {
-            KeptAs::Intent(number) => {
-                this.intent_calls.needs(&**this.hints.log(), number, dot).map_err(failed)
-            }
-            KeptAs::Batch(id) => {
-                this.batchlog.needs(id, dot).map_err(|error| Refusal::Storage(error.to_string()))
-            }
+        let _turn = self.load.peer_limits.inquiries.claim(holder_of(from), 1).await;
+        let needed = self.try_off_thread(move |this| match kept_as {
+            KeptAs::Intent(number) => this
+                .intent_calls
+                .needs(&**this.hints.log(), number, dot)
+                .map_err(|it| it.to_string()),
+            KeptAs::Batch(id) => this.batchlog.needs(id, dot).map_err(|it| it.to_string()),
         });
-        needed.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?
+        needed.await.map_err(Refusal::Storage)
     }
 }

@@ -27,15 +27,15 @@ use super::parts::{
 };
 use super::{Stager, WAIT_MS, not_applied, unknown};
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{ReplicaAttempt, RetryRule, Route, fail_over};
+use crate::coordinate::{ReplicaAttempt, RetryRule, fail_over};
 use crate::env::{Env, Spawner, millis, spawner};
 use crate::load::{Budget, Load};
-use crate::net::{MAX_FORWARDED, Rpc, encode};
+use crate::net::{MAX_FORWARDED, Rpc, RpcError, encode};
 use crate::replica::{is_ordered, reply_lost};
 use crate::write::commit::row_of;
 use crate::write::order::batchlog::{BatchCoordinator, BatchRequest};
 use crate::write::order::vote::LeaderRouter;
-use crate::write::order::{Needs, Receipts};
+use crate::write::order::{Home, Homes};
 
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
@@ -57,7 +57,7 @@ pub(crate) struct StagedBatches {
     pub(crate) leaders: Arc<LeaderRouter>,
     pub(crate) batches: Arc<BatchCoordinator>,
     pub(crate) stager: Arc<Stager>,
-    pub(crate) receipts: Arc<Receipts>,
+    pub(crate) homes: Arc<Homes>,
 }
 
 impl StagedBatches {
@@ -311,6 +311,19 @@ impl StagedBatches {
         let (transaction, level) = (&plan.transaction, batch.level);
         let vnode = self.store.vnode_of(transaction.keys.first().map_or(&[][..], |key| key));
         let is_replicated = is_ordered(level);
+        let mut home = None;
+        if let Some((key, id)) = transaction.keys.first().zip(transaction.write_id)
+            && level == ConsistencyLevel::Quorum
+        {
+            let (call, table) =
+                (budget.left(self.env.now()), self.cluster.table(&transaction.table)?);
+            let row = row_of(&table, vnode, key);
+            home = match Box::pin(self.homes.find(&call, &table, (&row, id), true)).await? {
+                Some(Home::Datacenter(dc)) => Some(dc),
+                Some(Home::Holder(_)) => return Err(reply_lost(level)),
+                None => None,
+            };
+        }
         let attempt = |table, leader, share: Budget| async move {
             let left = budget.left(self.env.now());
             self.load.check_time(&left, level)?;
@@ -330,40 +343,19 @@ impl StagedBatches {
             };
             let part = self.stage_at(leader, share.left(self.env.now()), request).await?;
             let write_id = transaction.write_id;
-            Ok(part.map(|part| Held {
-                leader,
-                ticket,
-                table,
-                vnode,
-                write_id,
-                is_replicated,
-                part,
-            }))
+            let held = |part| Held { leader, ticket, table, vnode, write_id, is_replicated, part };
+            Ok(part.map(held))
         };
         let mut retry = RetryRule::new(*budget);
         loop {
             let table = self.cluster.table(&transaction.table)?;
-            if let Some((key, id)) = transaction.keys.first().zip(transaction.write_id) {
-                let (call, row) = (budget.left(self.env.now()), row_of(&table, vnode, key));
-                // The leader is in this datacenter, and would not hear of an attempt in another.
-                let is_near = |node| self.cluster.is_near(node);
-                Box::pin(self.receipts.distant_holder(
-                    &call,
-                    (&row, id),
-                    (level, Needs::Reply),
-                    is_near,
-                ))
-                .await?;
-            }
             let result = if is_replicated {
                 // The next attempt replaces the hold of an unanswered one.
                 let send = |table, leader, _| attempt(Cow::into_owned(table), leader, *budget);
-                self.leaders.submit(*budget, (&table, vnode, level), send).await
+                self.leaders.submit(*budget, (&table, vnode, level), home, send).await
             } else {
                 // An unanswered attempt is aborted.
-                let route = |table: &Arc<TableRef>| {
-                    self.leaders.candidates(table, vnode, level).map(Route::from)
-                };
+                let route = |table: &Arc<TableRef>| self.leaders.candidates((table, vnode, level));
                 let send = |it: ReplicaAttempt<'_>| {
                     attempt(Arc::clone(&table), it.node, it.share_of(*budget, &self.env))
                 };
@@ -400,12 +392,10 @@ impl StagedBatches {
                 let queue = "requests handed on";
                 return Err(RequestError::Overloaded { queue, limit: MAX_FORWARDED });
             }
-            Ok(ReplicaReply::Refused(refusal)) => refusal.to_string(),
-            Ok(_) => "unexpected reply".to_owned(),
-            Err(why) => why,
+            other => self.describe(leader, other),
         };
         self.send_abort(leader, vec![ticket]);
-        Err(not_applied(level, format!("{}: {why}", self.cluster.name_of(leader))))
+        Err(not_applied(level, why))
     }
 
     async fn commit(
@@ -428,14 +418,20 @@ impl StagedBatches {
             let claimed = self.stager.claim(held.ticket).ok_or(RequestError::Stopping)?;
             return Box::pin(self.stager.commit(call, claimed)).await;
         }
-        let why = match self.ask(held.leader, call, ReplicaRequest::CommitStaged(held.ticket)).await
-        {
-            Ok(ReplicaReply::Transacted(result)) => return result.map(drop),
-            Ok(ReplicaReply::Refused(refusal)) => refusal.to_string(),
-            Ok(_) => "unexpected reply".to_owned(),
-            Err(why) => why,
-        };
-        Err(unknown(level, format!("{}: {why}", self.cluster.name_of(held.leader))))
+        match self.ask(held.leader, call, ReplicaRequest::CommitStaged(held.ticket)).await {
+            Ok(ReplicaReply::Transacted(result)) => result.map(drop),
+            other => Err(unknown(level, self.describe(held.leader, other))),
+        }
+    }
+
+    /// Why a node did not give the expected reply.
+    fn describe(&self, node: NodeId, reply: Result<ReplicaReply, RpcError>) -> String {
+        let name = self.cluster.name_of(node);
+        match reply {
+            Ok(ReplicaReply::Refused(refusal)) => format!("{name}: {refusal}"),
+            Ok(_) => format!("{name}: unexpected reply"),
+            Err(why) => format!("{name}: {why}"),
+        }
     }
 
     /// Ends a replicated hold at the vnode's present leader, and returns whether it still stood.
@@ -448,25 +444,14 @@ impl StagedBatches {
     ) -> Result<bool, RequestError> {
         let request = &request;
         let send = |_, leader, _| async move {
-            let (request, dc_of) = (request.clone(), |node| self.cluster.topology().dc_of(node));
-            let result = if dc_of(leader) != dc_of(held.leader) {
-                Err(not_applied(level, "the datacenter that holds the keys has no majority"))
-            } else if leader == self.env.id() {
+            let request = request.clone();
+            let result = if leader == self.env.id() {
                 self.stager.replicated.finish(budget, request, false).await
             } else {
-                match self
-                    .ask(
-                        leader,
-                        budget.left(self.env.now()),
-                        ReplicaRequest::Finish(Box::new(request)),
-                    )
-                    .await
-                {
+                let (call, name) = (budget.left(self.env.now()), self.cluster.name_of(leader));
+                match self.ask(leader, call, ReplicaRequest::Finish(Box::new(request))).await {
                     Ok(ReplicaReply::Transacted(result)) => *result,
-                    _ => Err(unknown(
-                        level,
-                        format!("{} did not answer", self.cluster.name_of(leader)),
-                    )),
+                    _ => Err(unknown(level, format!("{name} did not answer"))),
                 }
             };
             match result {
@@ -475,7 +460,8 @@ impl StagedBatches {
                 result => result.map(|outcome| outcome.results.is_some()),
             }
         };
-        Box::pin(self.leaders.submit(*budget, (&held.table, held.vnode, level), send)).await
+        let home = self.cluster.topology().dc_of(held.leader);
+        Box::pin(self.leaders.submit(*budget, (&held.table, held.vnode, level), home, send)).await
     }
 
     async fn ask(
@@ -483,13 +469,10 @@ impl StagedBatches {
         node: NodeId,
         call: CallContext,
         request: ReplicaRequest,
-    ) -> Result<ReplicaReply, String> {
-        let (body, timeout) = (PeerBody::Request(request), millis(call.timeout));
-        match self.rpc.ask(node, Class::Foreground, Some(call.id), body, timeout).await {
-            Ok(PeerBody::Reply(reply)) => Ok(reply),
-            Ok(_) => Err("unexpected reply".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+    ) -> Result<ReplicaReply, RpcError> {
+        self.rpc
+            .request((node, Class::Foreground), Some(call.id), request, millis(call.timeout))
+            .await
     }
 
     /// Releases parts that have no deltas in any batchlog.

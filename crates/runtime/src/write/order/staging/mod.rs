@@ -18,6 +18,7 @@ pub(crate) use replicated::ReplicatedParts;
 pub(crate) use resolver::HoldResolver;
 pub(crate) use stager::Stager;
 
+use crate::env::failure;
 use meridian_service::RequestError;
 use meridian_types::ConsistencyLevel;
 
@@ -26,12 +27,10 @@ const WAIT_MS: u64 = 200;
 
 /// The error of a transaction that may be applied although it has no reply.
 fn unknown(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
-    let why = format!("{why}; the whole transaction may still be applied");
-    RequestError::Failed { level, acks: Vec::new(), why, write: true }
+    failure(level, format!("{why}; the whole transaction may still be applied"), true)
 }
 
 /// The error of a transaction that was aborted before it was logged.
 fn not_applied(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
-    let why = format!("{why}; nothing was written");
-    RequestError::Failed { level, acks: Vec::new(), why, write: false }
+    failure(level, format!("{why}; nothing was written"), false)
 }

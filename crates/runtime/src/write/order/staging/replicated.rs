@@ -105,11 +105,11 @@ impl ReplicatedParts {
                 coordinator: self.env.id(),
                 holders: &[],
             };
-            if let Err(error) =
-                self.store.unreserve((keyspace, vnode), &Vec::from_iter(dots.dots()), owner)
-            {
-                self.health.note_storage_error(&error);
-            }
+            self.health.check(self.store.unreserve(
+                (keyspace, vnode),
+                &Vec::from_iter(dots.dots()),
+                owner,
+            ));
         }
         Ok(outcome)
     }

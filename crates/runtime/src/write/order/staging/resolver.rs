@@ -78,7 +78,9 @@ impl HoldResolver {
                 holds.chain(is_open.then_some((Leftover::Vote(vote.ballot), None)))
             {
                 let wait = match &hold {
-                    Some(hold) if leads && !self.is_alive(hold.coordinator) => CHECK_EVERY_MS,
+                    Some(hold) if leads && !self.cluster.is_alive(hold.coordinator) => {
+                        CHECK_EVERY_MS
+                    }
                     _ if leads => LEADER_WAIT_MS,
                     _ => FOLLOWER_WAIT_MS,
                 };
@@ -189,13 +191,9 @@ impl HoldResolver {
         is_aborted.then(Vec::new)
     }
 
-    fn is_alive(&self, node: NodeId) -> bool {
-        node == self.env.id() || self.cluster.is_alive(node)
-    }
-
     /// One late reply marks a peer as stalled, which is no reason to abort its transactions.
     fn responds(&self, node: NodeId) -> bool {
-        self.is_alive(node) && !self.rpc.is_silent(node)
+        self.cluster.is_alive(node) && !self.rpc.is_silent(node)
     }
 
     /// An impaired coordinator may answer inquiries, but would hold the keys until its deadline.

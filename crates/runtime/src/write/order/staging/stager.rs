@@ -241,10 +241,8 @@ impl Stager {
         let Part { coordinator, batch, holders, .. } = &*part;
         let staged = StagedFor { batch: *batch, coordinator: *coordinator, holders };
         let vnode = (part.table.keyspace.def.id, part.vnode);
-        if !part.retried
-            && let Err(error) = self.store.unreserve(vnode, &part.dots(), staged)
-        {
-            self.health.note_storage_error(&error);
+        if !part.retried {
+            self.health.check(self.store.unreserve(vnode, &part.dots(), staged));
         }
     }
 }

@@ -111,8 +111,7 @@ impl Follower {
         missing: Missing,
         then: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
-        let Ok(permit) = self.load.peer_limits().lagging.try_claim(holder_of(caller.node), 1)
-        else {
+        let Ok(permit) = self.load.peer_limits.lagging.try_claim(holder_of(caller.node), 1) else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let timeout = millis(self.env.options().request_timeout);
@@ -146,10 +145,8 @@ impl Follower {
             {
                 Ok(Some(voter.report(command)))
             }
-            // A Paxos proposer asks only for the receipt. An older leader names its command to all.
-            None if command.is_some() && self.cluster.all_speak(SHORT_SERIAL_SINCE) => {
-                Ok(Some(Promise { vote: None, ..voter.report(command) }))
-            }
+            // An older leader names its command to all, and expects no report without a term.
+            None if self.cluster.all_speak(SHORT_SERIAL_SINCE) => Ok(voter.report_command(probe)),
             _ => Ok(None),
         }
     }

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::TableRef;
 use crate::coordinate::{Waiting, read_level};
+use crate::env::failure;
 use crate::load::Budget;
 pub(crate) use crate::replica::is_ordered;
 use crate::replica::{Attempt, Evaluated, Place};
@@ -168,8 +169,7 @@ impl Job {
 
 /// The error that sends the coordinator to the next replica.
 pub(crate) fn refused(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
-    let why = format!("{why}; the request had no effect");
-    RequestError::Failed { level, acks: Vec::new(), why, write: false }
+    failure(level, format!("{why}; the request had no effect"), false)
 }
 
 pub(crate) fn undecided(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {

@@ -153,14 +153,8 @@ impl Leadership {
         let (&Turn { table, level, submission, .. }, (reply, verdict)) = (turn, oneshot::channel());
         self.load.check_step(budget, level)?;
         let (table, budget, tally) = (Arc::clone(table), *budget, permit.plan.tally.clone());
-        self.sequencer.submit(Job {
-            table,
-            work: Arc::clone(work),
-            permit,
-            submission,
-            budget,
-            reply,
-        });
+        let job = Job { table, work: Arc::clone(work), permit, submission, budget, reply };
+        self.sequencer.submit(job);
         let late = pin!(self.rpc.rounds().of_vnode(turn.vnode).timeout(budget.deadline()));
         match select(verdict, late).await {
             Either::Left((verdict, _)) => {

@@ -10,9 +10,7 @@ use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
 use meridian_service::RequestError;
 use meridian_store::Store;
-use meridian_types::{
-    ConsistencyLevel, Epoch, Mutation, NodeId, ReadClass, RowKey, VnodeId, broken,
-};
+use meridian_types::{ConsistencyLevel, Epoch, Mutation, NodeId, ReadClass, VnodeId, broken};
 
 use super::job::{EarlierAttempts, LeaderPermit, Ordering, Turn, command_of, refused};
 use super::probing::Probing;
@@ -248,12 +246,7 @@ impl Prober {
         vnode: VnodeId,
         round: ProbeRound,
     ) -> Result<Vec<(NodeId, ProbeReply)>, RequestError> {
-        round.finish().map_err(|failure| {
-            let (keyspace, table) = (table.keyspace.def.id, table.def.id);
-            let row = RowKey { keyspace, table, vnode, key: bytes::Bytes::new() };
-            self.layout_chain.note_owners(&row, &failure);
-            failure.into_error(self.cluster.topology())
-        })
+        round.finish().map_err(|it| self.layout_chain.error_of((table.def.keyspace, vnode), *it))
     }
 
     /// Leaves the transaction to an intact replica while this one is rebuilding the vnode.

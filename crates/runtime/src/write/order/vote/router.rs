@@ -6,15 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_coordinator::leaders;
 use meridian_coordinator::leadership::{Electorate, Retry, Submission};
-use meridian_coordinator::offer::WriteAttempt;
+use meridian_coordinator::offer::{Witnesses, WriteAttempt};
 use meridian_crdt::Actor;
 use meridian_service::{Effect, RequestError};
-use meridian_types::{ConsistencyLevel, DcId, Hlc, NodeId, ReadClass, VnodeId};
+use meridian_types::{
+    ConsistencyLevel, DcId, Hlc, Mutation, NodeId, ReadClass, VnodeId, WriteId, broken,
+};
 use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::job::{is_ordered, undecided};
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Candidates, Doubt, ReplicaAttempt, Route, Settled, fail_over, read_level};
+use crate::coordinate::{Candidates, Doubt, ReplicaAttempt, Settled, fail_over, read_level};
 use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
@@ -23,6 +25,9 @@ use crate::replica::Replica;
 /// Replicas ignore a fence that is further ahead of their clocks. After such a clock was corrected,
 /// submissions start again at the present, as after a restart.
 const MAX_AHEAD_MS: u64 = 600_000;
+
+/// The table, vnode and level of a command.
+type At<'a> = (&'a TableRef, VnodeId, ConsistencyLevel);
 
 /// Takes commands to their leading replicas.
 pub(crate) struct LeaderRouter {
@@ -36,25 +41,18 @@ pub(crate) struct LeaderRouter {
 impl LeaderRouter {
     /// The replicas that may lead a vnode, in the order in which every coordinator of this
     /// datacenter tries them.
-    pub(crate) fn candidates(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> Result<Candidates, RequestError> {
-        self.rank(table, vnode, level, |node| self.cluster.is_alive(node))
+    pub(crate) fn candidates(&self, at: At<'_>) -> Result<Candidates, RequestError> {
+        self.rank(at, |node| self.cluster.is_alive(node))
     }
 
     /// As [`Self::candidates`], for a command that needs a majority in its leader's datacenter. At
     /// QUORUM that may be another one.
     pub(crate) fn leaders(
         &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
+        at @ (table, vnode, level): At<'_>,
     ) -> Result<Candidates, RequestError> {
         let is_alive = |node| self.cluster.is_alive(node);
-        if let Some(mut nodes) = self.acceptors(table, vnode, level) {
+        if let Some(mut nodes) = self.acceptors(at) {
             // In one order, concurrent requests meet in one round instead of outbidding each other.
             nodes.sort_unstable();
             let start = vnode.0 as usize % nodes.len().max(1);
@@ -64,43 +62,38 @@ impl LeaderRouter {
             return Ok(nodes);
         }
         let can_lead = |node| self.can_lead(table, vnode, node);
-        let able =
-            (level == ConsistencyLevel::Quorum).then(|| self.rank(table, vnode, level, can_lead));
-        able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(table, vnode, level))
+        let able = (level == ConsistencyLevel::Quorum).then(|| self.rank(at, can_lead));
+        able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(at))
+    }
+
+    /// As [`Self::leaders`], for a write that only one datacenter may order.
+    pub(crate) fn at_home(&self, at: At<'_>, home: DcId) -> Result<Candidates, RequestError> {
+        let is_able = |node| self.dc_of(node) == home && self.cluster.is_alive(node);
+        self.rank(at, is_able)
     }
 
     /// Whether a replica and a majority in its datacenter are alive.
-    pub(crate) fn can_lead(&self, table: &TableRef, vnode: VnodeId, node: NodeId) -> bool {
+    fn can_lead(&self, table: &TableRef, vnode: VnodeId, node: NodeId) -> bool {
         let is_alive = |node| self.cluster.is_alive(node);
         is_alive(node) && self.electorate(table, vnode, node).is_majority(is_alive)
     }
 
     /// As [`Self::leaders`], for a write. At SERIAL, a replica in this datacenter comes first. It
     /// refuses if another datacenter uses the key too, and the shared order then applies.
-    fn proposers(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> Result<Candidates, RequestError> {
-        let mut nodes = self.leaders(table, vnode, level)?;
+    fn proposers(&self, at @ (_, _, level): At<'_>) -> Result<Candidates, RequestError> {
+        let mut nodes = self.leaders(at)?;
         let is_guest = |node: &NodeId| self.cluster.is_near(*node) && !self.is_unresponsive(*node);
         if level == ConsistencyLevel::Serial
             && self.cluster.all_speak(SHORT_SERIAL_SINCE)
-            && let Some(at) = nodes.iter().position(is_guest)
+            && let Some(guest) = nodes.iter().position(is_guest)
         {
-            nodes[..=at].rotate_right(1);
+            nodes[..=guest].rotate_right(1);
         }
         Ok(nodes)
     }
 
     /// The replicas that decide a key at a serial level.
-    fn acceptors(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> Option<Candidates> {
+    fn acceptors(&self, (table, vnode, level): At<'_>) -> Option<Candidates> {
         let replicas = table.keyspace.placement.replicas(vnode);
         match level {
             ConsistencyLevel::Serial => Some(replicas.all().into()),
@@ -118,9 +111,7 @@ impl LeaderRouter {
 
     fn rank(
         &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
+        (table, vnode, level): At<'_>,
         alive: impl Fn(NodeId) -> bool,
     ) -> Result<Candidates, RequestError> {
         let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
@@ -148,7 +139,8 @@ impl LeaderRouter {
     /// do without its minter.
     pub(crate) fn write_attempt(
         &self,
-        (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
+        (table, vnode, level): At<'_>,
+        id: WriteId,
         minter: NodeId,
     ) -> Option<WriteAttempt> {
         let (coordinator, is_own) = (self.env.id(), minter == self.env.id());
@@ -157,17 +149,22 @@ impl LeaderRouter {
         }
         let electorate = self.electorate(table, vnode, minter);
         let others = electorate.nodes().filter(|node| ![minter, coordinator].contains(node));
-        let witnesses: Vec<Actor> = others
+        let witnesses: Witnesses = others
             .filter(|node| {
                 self.cluster.is_alive(*node) && (is_own || !self.cluster.is_stalled(*node))
             })
             .filter_map(|node| Some(Actor { node, incarnation: self.rpc.incarnation_of(node)? }))
             .collect();
+        let has_home = !id.is_internal()
+            && electorate.nodes().count() < table.keyspace.placement.replicas(vnode).all().len()
+            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
+            && !broken(Mutation::IgnoreHomes);
         let suffice = match is_own {
             // A link can be down while its node counts as alive. The write must then fail, because
-            // it would be stored unchecked. Only QUORUM can succeed without a local majority.
+            // it would be stored unchecked. At QUORUM, a write without a home needs no local majority.
             true => {
                 level != ConsistencyLevel::Quorum
+                    || has_home
                     || electorate.is_majority(|node| self.cluster.is_alive(node))
             }
             false => electorate.is_majority(|node| witnesses.iter().any(|it| it.node == node)),
@@ -191,12 +188,12 @@ impl LeaderRouter {
     /// Waits for a leader's reply, unless it falls silent and the others can do without it.
     pub(crate) async fn await_reply<T>(
         &self,
-        (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
+        at @ (table, vnode, level): At<'_>,
         node: NodeId,
         reply: impl Future<Output = Result<T, RequestError>> + Unpin,
     ) -> Result<T, RequestError> {
         let remains = |it| it != node && self.cluster.is_responsive(it);
-        let others_suffice = || match self.acceptors(table, vnode, level) {
+        let others_suffice = || match self.acceptors(at) {
             Some(all) => 2 * all.iter().filter(|it| remains(**it)).count() > all.len(),
             None => self.electorate(table, vnode, node).is_majority(remains),
         };
@@ -214,6 +211,7 @@ impl LeaderRouter {
         &self,
         budget: Budget,
         (table, vnode, level): (&'a Arc<TableRef>, VnodeId, ConsistencyLevel),
+        home: Option<DcId>,
         send: impl Fn(Cow<'a, Arc<TableRef>>, NodeId, Submission) -> F,
     ) -> Result<T, RequestError> {
         let send = &send;
@@ -235,7 +233,10 @@ impl LeaderRouter {
                 Settled { error, doubt }
             })
         };
-        let route = |table: &Arc<TableRef>| self.proposers(table, vnode, level).map(Route::from);
+        let route = |table: &Arc<TableRef>| match home {
+            Some(home) => self.at_home((table, vnode, level), home),
+            None => self.proposers((table, vnode, level)),
+        };
         fail_over((&self.env, &self.cluster), (budget, table, level), route, attempt).await
     }
 }
