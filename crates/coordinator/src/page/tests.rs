@@ -248,7 +248,9 @@ proptest! {
         let page = PageReply { rows: rows.collect(), end: end.map(position), skipped: 0 };
         let from = cluster.leader();
         machine.step(PageEvent::PageArrived { from, page }, Millis(1), &mut actions);
-        machine.step(PageEvent::TimePassed, TIMING.deadline, &mut actions);
+        for now in [TIMING.hedge_at.unwrap(), TIMING.deadline] {
+            machine.step(PageEvent::TimePassed, now, &mut actions);
+        }
         let replies = actions.iter().filter(|action| matches!(action, PageAction::Reply(_)));
         prop_assert_eq!(replies.count(), 1);
         let sound = tokens.is_sorted_by(|a, b| a.0 < b.0)
