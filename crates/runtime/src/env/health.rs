@@ -19,7 +19,26 @@ pub(crate) trait StorageFailure {
 
 impl StorageFailure for StoreError {
     fn note_in(&self, health: &Health) {
-        health.note_storage_error(self);
+        match self {
+            // The work was for a table, an owner or an incarnation that this node has no longer, or
+            // not yet. Its storage is sound.
+            Self::UnknownKeyspace(_)
+            | Self::UnknownTable(_)
+            | Self::Left { .. }
+            | Self::StaleEpoch { .. }
+            | Self::BehindPull { .. }
+            | Self::Fenced { .. }
+            | Self::Void { .. } => return,
+            // A job can outlast its store in a shutdown or a vnode split.
+            Self::Closed if health.env.is_stopping() => return,
+            _ => tracing::error!(error = %self, "storage error"),
+        }
+        health.note(self.to_string(), self.is_for_want_of_room());
+        if !self.is_for_want_of_room()
+            && let Err(why) = health.store.note_damage(self)
+        {
+            tracing::error!(%why, "cannot record the corruption for recovery at the next start");
+        }
     }
 }
 
@@ -55,18 +74,8 @@ impl Health {
     }
 
     /// Records a storage error. A full disk is temporary; any other error lasts until a restart.
-    pub(crate) fn note_storage_error(&self, error: &StoreError) {
-        // A job can outlast its store in a shutdown or a vnode split.
-        if matches!(error, StoreError::Closed) && self.env.is_stopping() {
-            return;
-        }
-        tracing::error!(%error, "storage error");
-        self.note(error.to_string(), error.is_for_want_of_room());
-        if !error.is_for_want_of_room()
-            && let Err(why) = self.store.note_damage(error)
-        {
-            tracing::error!(%why, "cannot record the corruption for recovery at the next start");
-        }
+    pub(crate) fn note_storage_error(&self, error: &impl StorageFailure) {
+        error.note_in(self);
     }
 
     /// The value of a storage operation. Its error is recorded.
@@ -89,11 +98,6 @@ impl Health {
         }
     }
 
-    /// As [`Self::note_storage_error`], for any storage.
-    pub(crate) fn note_storage_failure(&self, error: &impl StorageFailure) {
-        error.note_in(self);
-    }
-
     /// Keeps the first failure for the health page.
     pub(crate) fn note_failure(&self, what: String) {
         self.failure.lock().get_or_insert(what);
@@ -107,16 +111,8 @@ impl Health {
         lasting.or(passing.map(|(_, what)| format!("{}: {what}", Self::DISK_FULL)))
     }
 
-    /// As [`Self::note_storage_error`], for work that may name a table which was dropped, or which
-    /// a node with a new disk does not know yet.
-    pub(crate) fn note_background_error(&self, error: &StoreError) {
-        if !matches!(error, StoreError::UnknownKeyspace(_) | StoreError::UnknownTable(_)) {
-            self.note_storage_error(error);
-        }
-    }
-
     pub(crate) fn refuse_repair(&self, error: &StoreError) -> RepairReply {
-        self.note_background_error(error);
+        self.note_storage_error(error);
         RepairReply::Refused(error.to_string())
     }
 }

@@ -82,7 +82,7 @@ impl Handoff {
                 Ok(Ok(hints)) => hints,
                 Ok(Err(error)) => {
                     tracing::error!(%error, "cannot read hints");
-                    this.health.note_storage_failure(&error);
+                    this.health.note_storage_error(&error);
                     return failed();
                 }
                 Err(_aborted) => return failed(),
@@ -233,7 +233,7 @@ impl Handoff {
                     %error,
                     "cannot remove delivered hints; they will be delivered again"
                 );
-                this.health.note_storage_failure(&error);
+                this.health.note_storage_error(&error);
             }
         });
     }

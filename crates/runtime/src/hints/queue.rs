@@ -268,7 +268,7 @@ impl Hints {
 
     fn note_append_failure(&self, error: &HintError) {
         tracing::error!(%error, "cannot store a hint");
-        self.health.note_storage_failure(error);
+        self.health.note_storage_error(error);
     }
 
     pub(crate) async fn expire_hints(self: Arc<Self>) {
@@ -293,7 +293,7 @@ impl Hints {
                         );
                     }
                 }
-                Ok(Err(error)) => self.health.note_storage_failure(&error),
+                Ok(Err(error)) => self.health.note_storage_error(&error),
                 Err(_) => {}
             }
             tokio::select! {

@@ -106,7 +106,7 @@ impl LayoutLearner {
         let learned = self
             .registers
             .answer_for_chain(&chain_of(dc), |state| answer(me, state.as_ref(), request));
-        let learned = learned.inspect_err(|error| self.health.note_storage_failure(error))?;
+        let learned = learned.inspect_err(|error| self.health.note_storage_error(error))?;
         if learned == ChainReply::Contradicted {
             self.health.note_failure(LearnError::Contradiction.to_string());
             return Err(LearnError::Contradiction);

@@ -130,7 +130,7 @@ impl Acceptor {
     }
 
     fn failed(&self, error: &RegisterError) -> RegisterReply {
-        self.health.note_storage_failure(error);
+        self.health.note_storage_error(error);
         RegisterReply::Failed(error.to_string())
     }
 

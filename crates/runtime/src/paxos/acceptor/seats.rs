@@ -55,7 +55,7 @@ impl Acceptor {
         match seated {
             Ok(Ok(membership)) => RegisterReply::Founding(FoundingReply { life, membership }),
             Ok(Err(error)) => {
-                self.health.note_storage_failure(&error);
+                self.health.note_storage_error(&error);
                 RegisterReply::Failed(error.to_string())
             }
             Err(aborted) => RegisterReply::Failed(aborted.to_string()),

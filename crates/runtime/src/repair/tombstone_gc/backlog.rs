@@ -162,7 +162,7 @@ impl GcBacklog {
         while self.env.options().forgetting.enabled {
             self.cluster.pause_routine(SAMPLE_EVERY_MS).await;
             if let Ok(Err(error)) = self.off_thread(|this| this.sample()).await {
-                self.health.note_background_error(&error);
+                self.health.note_storage_error(&error);
             }
         }
     }

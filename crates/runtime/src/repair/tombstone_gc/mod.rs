@@ -285,7 +285,7 @@ impl Round {
         }
         let done = receiver.await.ok()?;
         drop(brake);
-        let done = done.inspect_err(|error| self.gc.health.note_background_error(error)).ok()?;
+        let done = done.inspect_err(|error| self.gc.health.note_storage_error(error)).ok()?;
         typed::replicate(&self.writes, &done).await;
         Some(done)
     }

@@ -37,7 +37,7 @@ impl DueIndexUpkeep {
                 Ok(Ok(true)) => self.env.now().since(began).max(1),
                 Ok(Ok(false)) => CHECK_EVERY_MS,
                 Ok(Err(error)) => {
-                    self.health.note_background_error(&error);
+                    self.health.note_storage_error(&error);
                     RETRY_MS
                 }
                 Err(_aborted) => return,

@@ -147,7 +147,7 @@ impl Intents {
                 Err(RequestError::Overloaded { queue: "intents", limit })
             }
             Ok(Err(error)) => {
-                self.health.note_storage_failure(&error);
+                self.health.note_storage_error(&error);
                 Err(failed(error.to_string()))
             }
             Err(aborted) => Err(failed(aborted.to_string())),
@@ -171,7 +171,7 @@ impl Intents {
                 Ok(oldest) => self.floor.end_scan(PendingLog::Intents, oldest),
                 Err(error) => {
                     tracing::error!(%error, "cannot read or update pending ANY writes");
-                    self.health.note_storage_failure(&error);
+                    self.health.note_storage_error(&error);
                 }
             }
             tokio::select! {

@@ -151,7 +151,7 @@ impl SerialUpkeep {
     ) -> Result<T, RequestError> {
         let done = self.off_thread(work).await.map_err(|_aborted| RequestError::Stopping)?;
         done.map_err(|error| {
-            self.health.note_storage_failure(&error);
+            self.health.note_storage_error(&error);
             RequestError::Storage { why: error.to_string(), effect: Effect::Unknown }
         })
     }

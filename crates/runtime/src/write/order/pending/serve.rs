@@ -147,7 +147,7 @@ impl PendingWrites {
             Err(BatchlogError::Released) => Err(Refusal::GivenUp),
             Err(BatchlogError::Log(BatchError::Full { .. })) => Err(Refusal::Overloaded),
             Err(BatchlogError::Log(error)) => {
-                self.health.note_storage_failure(&error);
+                self.health.note_storage_error(&error);
                 Err(Refusal::Storage(error.to_string()))
             }
         }
