@@ -88,6 +88,13 @@ impl WritePlan {
         let epochs = replicas.epochs(Reach::Both);
         Ok(Self { level, leader: self_id, tally, replicas: planned, epochs })
     }
+
+    /// Counts a live replica as failed. It gets neither a copy nor a hint.
+    pub fn leave_out(&mut self, node: NodeId) {
+        if let Some(at) = self.replicas.iter().position(|it| it.node == node && it.alive) {
+            self.tally.fail(self.replicas.remove(at).dc.into());
+        }
+    }
 }
 
 /// How a read goes out.

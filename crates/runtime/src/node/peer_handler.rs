@@ -334,7 +334,7 @@ impl PeerHandler {
                 self.replica_server.serve_rival(caller, &write, needs_pledge);
             }
             ReplicaRequest::Withdraw(asked) => self.replica_server.serve_withdrawal(caller, &asked),
-            ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
+            ReplicaRequest::WriteGroup(group) => self.replica_server.serve_group(caller, *group),
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
             ReplicaRequest::Propose(proposal) => self.follower.serve_proposal(caller, proposal),
             ReplicaRequest::Finish(request) => self.finish_part(caller, *request),

@@ -14,7 +14,7 @@ use meridian_coordinator::{
 };
 use meridian_crdt::{Context, Delta};
 use meridian_service::{CallContext, RequestError};
-use meridian_store::{Commit, Store};
+use meridian_store::{Commit, Store, StoreError};
 use meridian_transport::Class;
 use meridian_types::{
     ConsistencyLevel, Epoch, KeyspaceId, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId,
@@ -248,7 +248,7 @@ impl WriteCoordinator {
         let unknown = RequestError::OwnersChanged { level, write: false };
         let replicas = view.keyspace(row.keyspace).ok_or(unknown)?.placement.replicas(row.vnode);
         let alive = |node| self.cluster.is_alive(node);
-        let plan = WritePlan::named(level, dc, me, replicas, alive, self.cluster.topology())?;
+        let mut plan = WritePlan::named(level, dc, me, replicas, alive, self.cluster.topology())?;
         self.rpc.check_room()?;
         if plan.replicas.iter().all(|replica| replica.node != me) {
             return Ok((plan, None));
@@ -258,6 +258,11 @@ impl WriteCoordinator {
             Some(writes) => store.apply_group(writes, *write_id, now),
             None => store.apply(row, delta, *write_id, now),
         });
+        // A pull brings the deltas here later, and the others may meet the level meanwhile.
+        if matches!(applied, Err(StoreError::BehindPull { .. })) {
+            plan.leave_out(me);
+            return Ok((plan, None));
+        }
         // The epoch is checked after the write, so a migration copies every write that has counted.
         let admitted = applied.map_err(|error| self.replica.refusal(&error)).and_then(|it| {
             self.replica.check_epoch(row.keyspace, row.vnode, plan.epochs.of(dc))?;

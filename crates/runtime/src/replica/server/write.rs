@@ -2,34 +2,76 @@
 
 use std::sync::Arc;
 
+use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
 use meridian_coordinator::offer::{Withdrawal, WriteAttempt};
-use meridian_crdt::Delta;
+use meridian_crdt::{Context, Delta};
 use meridian_store::{Applied, StoreError};
-use meridian_types::{NodeId, RowKey};
+use meridian_types::{ConflictPolicy, NodeId, RowKey};
 use meridian_wire::replica::PeerBody;
 
 use super::ReplicaServer;
-use crate::env::Spawner;
+use crate::env::{Spawner, millis};
 use crate::net::{Caller, encode};
 use crate::replica::Prefetch;
 use crate::replica::evaluate::WantedRows;
 use crate::replica::witness::Admission;
 
+/// A write that a coordinator has sent.
+struct Incoming {
+    /// The coordinator, also if another replica has forwarded the write.
+    caller: Caller,
+    write: WriteDelta,
+    offer: Option<WriteAttempt>,
+    /// Every delta of the write, if it is a group.
+    group: Vec<(RowKey, Delta)>,
+}
+
+impl Incoming {
+    fn deltas(&self) -> impl Iterator<Item = (&RowKey, &Delta)> + Clone {
+        let single = self.group.is_empty().then_some((&self.write.row, &self.write.delta));
+        self.group.iter().map(|(row, delta)| (row, delta)).chain(single)
+    }
+}
+
 impl ReplicaServer {
-    /// Applies a replica write, forwards it within this datacenter, and acknowledges it to the
-    /// coordinator.
+    /// Forwards a replica write within this datacenter, applies it, and acknowledges it.
     pub(crate) fn serve_write(
         self: &Arc<Self>,
         caller: Caller,
-        write: WriteDelta,
+        mut write: WriteDelta,
         offer: Option<WriteAttempt>,
     ) {
-        match self.prefetch_rows([(&write.row, &write.delta)].into_iter(), false) {
-            None => self.apply_write(caller, write, offer),
+        let forward_to = std::mem::take(&mut write.forward_to);
+        self.forward(caller, forward_to, || ReplicaRequest::Write(write.clone()));
+        let caller = Caller { node: write.reply_to, ..caller };
+        self.load_and_apply(Incoming { caller, write, offer, group: Vec::new() });
+    }
+
+    /// As [`Self::serve_write`], for deltas that apply together.
+    pub(crate) fn serve_group(self: &Arc<Self>, caller: Caller, mut group: GroupWrite) {
+        let forward_to = std::mem::take(&mut group.last.forward_to);
+        self.forward(caller, forward_to, || ReplicaRequest::WriteGroup(Box::new(group.clone())));
+        let GroupWrite { last: write, earlier } = group;
+        let named = |(key, delta)| (RowKey { key, ..write.row.clone() }, delta);
+        let last = (write.row.clone(), write.delta.clone());
+        let group = earlier.into_iter().map(named).chain([last]).collect();
+        let caller = Caller { node: write.reply_to, ..caller };
+        self.load_and_apply(Incoming { caller, write, offer: None, group });
+    }
+
+    /// Later requests may overtake one that waits here, as they could on the network.
+    fn load_and_apply(self: &Arc<Self>, incoming: Incoming) {
+        // Groups of plain rows come from restores, which must not fill the row cache.
+        let all = incoming.group.len() > 1
+            && (self.store.table(incoming.write.row.table))
+                .is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
+        let may_wait = !incoming.write.hinted;
+        match self.prefetch_rows(incoming.deltas(), all) {
+            None => self.apply_write(incoming, may_wait),
             Some(rows) => self.spawn(move |this| async move {
                 rows.wait().await;
-                this.apply_write(caller, write, offer);
+                this.apply_write(incoming, may_wait);
             }),
         }
     }
@@ -45,34 +87,44 @@ impl ReplicaServer {
         let read = writes.clone().filter(|(row, delta)| {
             !delta.context.is_empty() || all && !self.replica.adds_to_history(row, delta)
         });
-        let bytes = || writes.map(|(row, delta)| Self::bytes_of(row, delta)).sum::<u64>();
         let mut rows = WantedRows::new();
         read.filter_map(|(row, _)| self.store.wanted_row(row)).for_each(|it| rows.push(it));
-        self.replica.disk.prefetch(&rows, || usize::try_from(bytes()).unwrap_or(usize::MAX / 2))
+        self.replica.disk.prefetch(&rows, || bytes_of(writes))
     }
 
-    fn apply_write(
-        self: &Arc<Self>,
-        caller: Caller,
-        write: WriteDelta,
-        offer: Option<WriteAttempt>,
-    ) {
-        let (WriteDelta { row, delta, write_id, .. }, now) = (&write, self.env.wall());
+    /// A write that comes too early for this replica `may_wait` until its coordinator stores a hint.
+    /// The level may need this replica, and the end of a pull or another write lifts the refusal.
+    fn apply_write(self: &Arc<Self>, incoming: Incoming, may_wait: bool) {
+        let Incoming { caller, write, offer, group } = &incoming;
+        let (WriteDelta { row, delta, write_id, .. }, now) = (write, self.env.wall());
         if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
-            return self.write_applied(caller, write, Err(None));
+            return self.acknowledge(&incoming, Err(None));
         }
         self.replica.note_replicated(row, delta);
-        let apply = || self.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
-        match self.witness.admit(&write, offer.as_ref(), now, apply) {
-            Admission::Applied(applied) => self.write_applied(caller, write, applied.map_err(Some)),
-            Admission::Rival(rival) => {
-                self.answer_when_committed(
-                    caller,
-                    ReplicaReply::Named(*rival),
-                    &self.store.latest(),
-                );
+        let apply = || {
+            self.replica.timed(row, |store| match group.is_empty() {
+                true => store.apply(row, delta, *write_id, now),
+                false => store.apply_group(group, *write_id, now),
+            })
+        };
+        match self.witness.admit(write, offer.as_ref(), now, apply) {
+            Admission::Applied(Err(StoreError::BehindPull { keyspace, vnode, dot }))
+                if may_wait =>
+            {
+                let until = self.env.now().plus(millis(self.env.options().hint_after));
+                let mut awaited = Context::default();
+                awaited.insert(dot);
+                self.spawn(move |this| async move {
+                    this.replica.wait_for_seen(keyspace, vnode, &awaited, until).await;
+                    this.apply_write(incoming, false);
+                });
             }
-            Admission::Refused(refusal) => self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
+            Admission::Applied(applied) => self.acknowledge(&incoming, applied.map_err(Some)),
+            Admission::Rival(rival) => {
+                let reply = ReplicaReply::Named(*rival);
+                self.answer_when_committed(*caller, reply, &self.store.latest());
+            }
+            Admission::Refused(refusal) => self.rpc.answer(*caller, ReplicaReply::Refused(refusal)),
         }
     }
 
@@ -94,45 +146,28 @@ impl ReplicaServer {
         self.rpc.answer(caller, ReplicaReply::Withdrawn(self.witness.withdraw(asked)));
     }
 
-    /// `applied` is `Err(None)` if the vnode has left this node.
-    fn write_applied(
-        self: &Arc<Self>,
-        caller: Caller,
-        mut write: WriteDelta,
-        applied: Result<Applied, Option<StoreError>>,
-    ) {
-        let forward_to = std::mem::take(&mut write.forward_to);
-        if !forward_to.is_empty() {
-            self.forward(caller, forward_to, ReplicaRequest::Write(write.clone()));
-        }
-        let bytes = Self::bytes_of(&write.row, &write.delta);
-        self.acknowledge(Caller { node: write.reply_to, ..caller }, &write, applied, bytes);
-    }
-
     /// Passes a write from another datacenter to the other replicas in this one.
-    pub(crate) fn forward(&self, caller: Caller, nodes: Vec<NodeId>, write: ReplicaRequest) {
-        let copy = encode(caller.call, caller.trace, PeerBody::Request(write));
+    fn forward(&self, caller: Caller, nodes: Vec<NodeId>, write: impl FnOnce() -> ReplicaRequest) {
+        if nodes.is_empty() {
+            return;
+        }
+        let copy = encode(caller.call, caller.trace, PeerBody::Request(write()));
         for node in nodes {
             // If forwarding fails, the coordinator misses the acknowledgement and stores a hint.
             self.rpc.tell(node, caller.class, copy.clone(), "a forwarded replica write");
         }
     }
 
-    /// The size by which a hint is charged to its sender's credit.
-    pub(crate) fn bytes_of(row: &RowKey, delta: &Delta) -> u64 {
-        (row.key.len() + delta.entry.value.as_ref().map_or(0, bytes::Bytes::len)) as u64
-    }
-
-    /// Tells the coordinator what became of a write of this size. `applied` is `Err(None)` if the
-    /// vnode has left this node.
-    pub(crate) fn acknowledge(
+    /// Tells the coordinator what became of a write. `applied` is `Err(None)` if the vnode has left
+    /// this node.
+    fn acknowledge(
         self: &Arc<Self>,
-        ack_to: Caller,
-        write: &WriteDelta,
+        incoming: &Incoming,
         applied: Result<Applied, Option<StoreError>>,
-        bytes: u64,
     ) {
-        let hinted = write.hinted.then_some(bytes);
+        let (ack_to, write) = (incoming.caller, &incoming.write);
+        // A hint is charged to its sender's credit.
+        let hinted = write.hinted.then(|| bytes_of(incoming.deltas()) as u64);
         let RowKey { keyspace, vnode, table, .. } = write.row;
         let epoch = write.epoch;
         // A hint does not count towards a quorum, so it needs no epoch check.
@@ -164,4 +199,9 @@ impl ReplicaServer {
             Err(None) => self.rpc.answer(ack_to, ReplicaReply::Refused(Refusal::Overloaded)),
         }
     }
+}
+
+fn bytes_of<'a>(writes: impl Iterator<Item = (&'a RowKey, &'a Delta)>) -> usize {
+    let value = |delta: &Delta| delta.entry.value.as_ref().map_or(0, bytes::Bytes::len);
+    writes.map(|(row, delta)| row.key.len() + value(delta)).sum()
 }

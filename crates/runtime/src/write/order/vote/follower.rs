@@ -1,15 +1,12 @@
-//! Serves the probes, proposals and groups of leading replicas.
+//! Serves the probes and proposals of leading replicas.
 
 use std::sync::Arc;
 
-use meridian_coordinator::leadership::{
-    GroupWrite, Probe, ProbeReply, Promise, Proposal, Standing,
-};
-use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
-use meridian_crdt::{Context, Delta, DotSet, VnodeClock};
+use meridian_coordinator::leadership::{Probe, ProbeReply, Promise, Proposal, Standing};
+use meridian_coordinator::message::{Refusal, ReplicaReply, Written};
+use meridian_crdt::{Context, DotSet, VnodeClock};
 use meridian_store::{Commit, Store};
-use meridian_types::ConflictPolicy::Typed;
-use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
+use meridian_types::{KeyspaceId, ReadClass, VnodeId};
 use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use crate::cluster::ClusterView;
@@ -215,40 +212,6 @@ impl Follower {
             Standing::Decisive if dropped.is_none() => (written, voter.decide(vote, epoch)?),
             _ => (ReplicaReply::Voted, voter.vote(vote, epoch)?),
         }))
-    }
-
-    /// Applies a group and forwards it within this datacenter.
-    pub(crate) fn serve_group(self: &Arc<Self>, caller: Caller, mut group: GroupWrite) {
-        let forward_to = std::mem::take(&mut group.last.forward_to);
-        if !forward_to.is_empty() {
-            let copy = ReplicaRequest::WriteGroup(Box::new(group.clone()));
-            self.replica_server.forward(caller, forward_to, copy);
-        }
-        let GroupWrite { last, earlier } = group;
-        let caller = Caller { node: last.reply_to, ..caller };
-        let named = |(key, delta)| (RowKey { key, ..last.row.clone() }, delta);
-        let mut writes: Vec<(RowKey, Delta)> = earlier.into_iter().map(named).collect();
-        writes.push((last.row.clone(), last.delta.clone()));
-        // Groups of plain rows come from restores, which must not fill the row cache.
-        let all = writes.len() > 1
-            && self.store.table(last.row.table).is_some_and(|it| it.options.policy == Typed);
-        let rows = self.replica_server.prefetch_rows(writes.iter().map(|(row, it)| (row, it)), all);
-        self.after_loading(rows, move |this| this.apply_group(caller, &last, &writes));
-    }
-
-    fn apply_group(&self, caller: Caller, last: &WriteDelta, writes: &[(RowKey, Delta)]) {
-        let RowKey { keyspace, vnode, .. } = last.row;
-        let applied = if self.replica.has_left(keyspace, vnode, last.epoch) {
-            Err(None)
-        } else {
-            let now = self.env.wall();
-            self.replica.note_replicated(&last.row, &last.delta);
-            self.replica
-                .timed(&last.row, |store| store.apply_group(writes, last.write_id, now))
-                .map_err(Some)
-        };
-        let bytes = writes.iter().map(|(row, delta)| ReplicaServer::bytes_of(row, delta)).sum();
-        self.replica_server.acknowledge(caller, last, applied, bytes);
     }
 }
 
