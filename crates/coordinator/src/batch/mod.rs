@@ -45,7 +45,7 @@ pub const COPIES: usize = 2;
 /// a disk that is busy, and shorter than it takes to notice a cut.
 const PATIENCE_MS: u64 = 500;
 
-/// Most nodes that may keep one batch, its coordinator included: so many are asked before a reserved
+/// Most nodes that [`keepers`] names for a batch, its coordinator included: so many are asked before a reserved
 /// dot is taken for unused.
 pub const MAX_KEEPERS: usize = 5;
 
@@ -265,4 +265,22 @@ pub fn keepers(
     let others = apart.into_iter().chain(beside).map(|node| node.id);
     let others = others.filter(|id| *id != self_id && alive(*id)).take(MAX_KEEPERS - 1);
     (others.chain([self_id]).collect(), COPIES.min(count))
+}
+
+/// As [`keepers`], for a batch that a client may repeat: a majority of one key's `replicas` must log it,
+/// so any two attempts meet. A sole replica needs one of the `others` beside it.
+#[must_use]
+pub fn replica_keepers(
+    replicas: &[NodeId],
+    others: &[NodeId],
+    self_id: NodeId,
+    alive: impl Fn(NodeId) -> bool,
+) -> (Vec<NodeId>, usize) {
+    let extra = others
+        .iter()
+        .filter(|it| !replicas.contains(it))
+        .take(COPIES.saturating_sub(replicas.len()));
+    let mut nodes = Vec::from_iter(replicas.iter().chain(extra).copied().filter(|it| alive(*it)));
+    nodes.sort_by_key(|node| *node == self_id);
+    (nodes, COPIES.max(replicas.len() / 2 + 1))
 }

@@ -244,7 +244,7 @@ impl Subsystems {
             writes = write_coordinator });
         let receipts = build!(Receipts { env store cluster rpc replica votes });
         let homes = build!(Homes { env cluster rpc receipts });
-        let leaders = build!(LeaderRouter { env cluster rpc replica; last_sent });
+        let leaders = build!(LeaderRouter { env cluster rpc replica receipts; last_sent });
         let snapshots = build!(SnapshotReads { env store cluster rpc load replica evaluator catch_up
             layout_chain coordinator = read_coordinator });
         let pending = build!(PendingWrites { env store batchlog intent_calls health cluster rpc load
@@ -306,8 +306,8 @@ impl Subsystems {
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
             serial committer homes });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
-        let atomic = build!(AtomicBatches { env store cluster batches staged l2 resolver row_reader
-            sibling_caps partial planner rows serial = serial_batches });
+        let atomic = build!(AtomicBatches { env store cluster batches staged homes l2 resolver
+            row_reader sibling_caps partial planner rows serial = serial_batches });
         let validator = build!(Validator { env cluster merger });
         let disk = Arc::clone(&replica.disk);
         let path = build!(RequestPath { env cluster load resolver planner validator dispatcher

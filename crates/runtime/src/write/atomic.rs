@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_command::{KeyCommand, Program, Transaction};
-use meridian_coordinator::batch::keepers;
+use meridian_coordinator::batch::{COPIES, keepers, replica_keepers};
 use meridian_coordinator::{BatchPlan, BatchWrite, WritePlan};
 use meridian_crdt::Context;
 use meridian_service::{
@@ -17,14 +17,16 @@ use meridian_service::{
 };
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{
-    BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, TableId, VnodeId, WriteId,
+    BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, Mutation, TableId, VnodeId,
+    WriteId, broken,
 };
+use meridian_wire::replica::SHORT_SERIAL_SINCE;
 use tokio::sync::mpsc;
 
 use super::evaluate::RowEvaluator;
 use super::order::{
-    BatchCoordinator, BatchRequest, Committed, Gate, PartPlan, Revision, StagedBatches, refused,
-    scope_of, undecided,
+    BatchCoordinator, BatchRequest, Committed, Gate, Home, Homes, PartPlan, Revision,
+    StagedBatches, refused, scope_of, undecided,
 };
 use super::partial_contexts::PartialContexts;
 use super::plan::Planner;
@@ -41,7 +43,7 @@ use crate::coordinate::read_level;
 use crate::env::{Env, invalid, millis};
 use crate::load::Budget;
 use crate::read::RowReader;
-use crate::replica::held_unit;
+use crate::replica::{held_unit, is_ordered};
 
 /// The longest that a batch with staged parts may take, and so hold its keys.
 const MAX_DURATION: Duration = Duration::from_secs(10);
@@ -73,6 +75,7 @@ pub(crate) struct AtomicBatches {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) batches: Arc<BatchCoordinator>,
     pub(crate) staged: Arc<StagedBatches>,
+    pub(crate) homes: Arc<Homes>,
     pub(crate) l2: Arc<L2>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) row_reader: Arc<RowReader>,
@@ -315,10 +318,27 @@ impl AtomicBatches {
         if !parts.is_empty() {
             call.timeout = call.timeout.min(MAX_DURATION);
         }
+        let (mut home, mut replicas) = (None, None);
+        if let Some(((_, table, _), write)) = rows.first().zip(writes.first())
+            && self.needs_replica_keepers(level, write.write_id)
+        {
+            if level == ConsistencyLevel::Quorum {
+                home = Box::pin(self.homes.find(&call, table, (&write.row, write.write_id), false))
+                    .await?;
+            }
+            replicas = Some(table.keyspace.placement.replicas(write.row.vnode));
+        }
         // A retry through any node picks the same batchlog nodes.
         let ((high, low), alive) = (first.0.as_u64_pair(), |node| self.cluster.is_alive(node));
-        let (mut candidates, copies) =
-            keepers(self.cluster.topology(), self.env.dc(), self.env.id(), high ^ low, alive);
+        let (dc, me) = (self.env.dc(), self.env.id());
+        let by_id = keepers(self.cluster.topology(), dc, me, high ^ low, alive);
+        let dc = if let Some(Home::Datacenter(home)) = home { home } else { dc };
+        let is_repeat = matches!(home, Some(Home::Holder(_)));
+        let (mut candidates, copies) = match replicas.map(|it| it.in_dc(dc)).filter(|_| !is_repeat)
+        {
+            None | Some([]) => by_id,
+            Some(replicas) => replica_keepers(replicas, &by_id.0, me, alive),
+        };
         let is_stalled = |it: &_| self.cluster.is_stalled(*it);
         if let Some(at) =
             candidates.iter().position(is_stalled).filter(|_| candidates.len() > copies)
@@ -328,7 +348,16 @@ impl AtomicBatches {
         let (id, deadline) =
             (BatchId(self.env.fresh_uuid()), self.env.now().plus(millis(call.timeout)));
         let plan = BatchPlan { id, stamp, writes, candidates, copies, deadline };
-        Ok(BatchRequest { call, level, plan, staged: Vec::new() })
+        Ok(BatchRequest { call, level, plan, staged: Vec::new(), is_repeat })
+    }
+
+    /// Whether a partition could hide all nodes that have logged an attempt from a client's retry.
+    fn needs_replica_keepers(&self, level: ConsistencyLevel, id: WriteId) -> bool {
+        self.cluster.topology().nodes_in(self.env.dc()).count() >= 2 * COPIES
+            && is_ordered(level)
+            && !id.is_internal()
+            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
+            && !broken(Mutation::IgnoreRetryFence)
     }
 
     /// Evaluates a write to a row. Returns it with the lowest timestamp at which it wins.

@@ -1,6 +1,6 @@
 //! Writes that are kept until they are done (rule 14): atomic batches, intents of ANY.
 
-use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
+use meridian_coordinator::message::ReplicaRequest;
 use meridian_service::{AtomicBatch, TableWrite};
 use meridian_types::WriteId;
 
@@ -112,6 +112,34 @@ fn a_batch_whose_coordinator_dies_at_any_time_is_written_whole_or_not_at_all() {
 }
 
 #[test]
+fn a_retry_meets_an_attempt_whose_coordinator_is_cut_off_with_other_nodes() {
+    for id in 1..=4 {
+        let mut write = write("a", "first");
+        write.item.write_id = Some(WriteId::from_bytes([id; 16]));
+        let consistency = ConsistencyLevel::LocalQuorum;
+        let attempt = Request::AtomicBatch(AtomicBatch { writes: vec![write], consistency });
+        let cluster = Cluster::replicated(&[(DcId(1), "dc", 7)], &[("dc", 3)], SyncPolicy::Always);
+        cluster.world.pass(30_000);
+        // The attempt is logged, and then stays in its coordinator's store or hints.
+        *cluster.world.lost.lock() =
+            Some(|it| matches!(it, PeerBody::Request(ReplicaRequest::Write(_))));
+        let first = Box::pin(cluster.call(1, attempt.clone()));
+        drop(cluster.world.run(futures::future::select(first, cluster.world.sleep(100))));
+        let logged = cluster.nodes.iter().filter(|(_, node)| node.open_batches() > 0);
+        cluster.world.island.lock().extend(logged.map(|(id, _)| *id).chain([NodeId(1)]));
+        let node = (2..=7).find(|it| !cluster.world.island.lock().contains(&NodeId(*it))).unwrap();
+        cluster.world.pass(6_000);
+        *cluster.world.lost.lock() = None;
+        // It fails unless it reaches a node that has logged the attempt.
+        drop(cluster.world.run(cluster.call(node, attempt.clone())));
+        cluster.world.island.lock().clear();
+        cluster.world.pass(90_000);
+        assert_eq!(cluster.stored("a"), [1; 3], "ID {id}");
+        cluster.world.run(cluster.call(node, attempt)).unwrap();
+    }
+}
+
+#[test]
 fn an_attempt_that_its_retry_missed_revives_nothing() {
     let keys = ["a", "b", "c", "d", "e", "f"];
     let attempt = || {
@@ -123,10 +151,14 @@ fn an_attempt_that_its_retry_missed_revives_nothing() {
         let consistency = ConsistencyLevel::Quorum;
         Request::AtomicBatch(AtomicBatch { writes: writes.collect(), consistency })
     };
-    // Seven replicas keep a quorum without the coordinator and both batchlog nodes.
+    // Seven replicas keep a quorum without the coordinator and the two nodes that log the attempt.
     let mut cluster = Cluster::replicated(&[(DcId(1), "dc", 7)], &[("dc", 7)], SyncPolicy::Always);
     cluster.world.pass(30_000);
-    *cluster.world.lost.lock() = Some(|it| matches!(it, PeerBody::Reply(ReplicaReply::BatchKept)));
+    thread_local!(static ASKED: std::cell::Cell<u8> = const { std::cell::Cell::new(0) });
+    *cluster.world.lost.lock() = Some(|it| {
+        matches!(it, PeerBody::Request(ReplicaRequest::KeepBatch(_)))
+            && ASKED.replace(ASKED.get() + 1) >= 2
+    });
     let first = Box::pin(cluster.call(1, attempt()));
     drop(cluster.world.run(futures::future::select(first, cluster.world.sleep(100))));
     cluster.nodes.remove(&NodeId(1));
@@ -160,4 +192,40 @@ fn an_attempt_that_its_retry_missed_revives_nothing() {
     assert!(
         cluster.nodes.values().all(|it| it.open_batches() == 0 && !it.store().has_reservations())
     );
+}
+
+#[test]
+fn a_repeat_succeeds_while_replicas_pull_its_first_attempt() {
+    let mut write = write("a", "first");
+    write.item.write_id = Some(WriteId::from_bytes([1; 16]));
+    let TableWrite { table, item } = write.clone();
+    let consistency = ConsistencyLevel::One;
+    let first = Put { table, item, condition: None, consistency, with_context: false };
+    let repeat = Put { consistency: ConsistencyLevel::LocalQuorum, ..first.clone() };
+    let cluster = Cluster::of(3);
+    cluster.world.pass(30_000);
+    *cluster.world.lost.lock() = Some(is_written);
+    cluster.world.run(cluster.call(1, Request::Put(first))).unwrap();
+    cluster.world.pass(10);
+    *cluster.world.lost.lock() = None;
+    assert_eq!(cluster.stored("a"), [1]);
+
+    let store = |node| cluster.nodes[&NodeId(node)].store();
+    let table = store(1).catalog().table(&cities()).cloned().unwrap();
+    let row = store(1).row_key(&table, "a".into());
+    let (clock, version) = (store(1).clock(row.keyspace, row.vnode), store(1).read(&row).unwrap());
+    let pulls = [2, 3].map(|node| {
+        let pull = store(node).begin_full_pull(row.keyspace, row.vnode, clock.clone()).unwrap();
+        pull.sweep(None, &[], None, &clock).unwrap();
+        pull
+    });
+    let repeat = Box::pin(cluster.call(1, Request::Put(repeat)));
+    let repeat = match cluster.world.run(futures::future::select(repeat, cluster.world.sleep(100)))
+    {
+        futures::future::Either::Left((answer, _)) => panic!("no replica can store it: {answer:?}"),
+        futures::future::Either::Right((_, repeat)) => repeat,
+    };
+    drop(pulls);
+    store(2).join(&row, &version.row, &meridian_crdt::Context::default()).unwrap();
+    cluster.world.run(repeat).unwrap();
 }

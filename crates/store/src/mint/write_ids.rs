@@ -1,5 +1,5 @@
-//! Recent writes by the name that their client gave them: a retry gets the dot of the first try
-//! (rule 11). A client's plain write is not here, because its receipt has all that a retry needs.
+//! Recent writes by the name that their client gave them: a retry gets the dot of the first try.
+//! A client's plain write is not here, because its receipt has all that a retry needs.
 //!
 //! INVARIANT: an entry is looked up and noted under the lock of its row's vnode, so two tries of
 //! one write never mint twice while the table holds the first.

@@ -99,6 +99,9 @@ impl DirectWrites {
     /// cannot go there instead, because its repeat would not look for it in another datacenter.
     async fn fetch(&self, place: Place, seen: &Context, replicas: &[NodeId], until: Millis) {
         let missing = seen.stripped(&self.store.clock(place.0, place.1));
+        if missing.is_empty() {
+            return;
+        }
         let mut sources = Candidates::from(replicas);
         sources.retain(|node| *node != self.env.id() && self.cluster.is_alive(*node));
         sources.sort_by_key(|node| !missing.dots().actors().any(|it| it.0.node == *node));

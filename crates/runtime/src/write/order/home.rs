@@ -1,8 +1,8 @@
 //! Keeps the attempts of a client's write at QUORUM in one datacenter ([`HomeVotes`]).
 //!
 //! The vote costs a round trip between datacenters. A write skips it if all local nodes have been
-//! reachable since its ID was made, and then runs here. Whoever repeats such a write during an outage
-//! must therefore propose this datacenter too. An ID without a time always needs the vote.
+//! reachable since its ID was made, and then runs here. A node that repeats such a write during an
+//! outage must therefore propose this datacenter too. An ID without a time always needs the vote.
 
 use std::sync::Arc;
 

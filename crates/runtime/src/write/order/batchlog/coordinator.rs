@@ -67,6 +67,8 @@ pub(crate) struct BatchRequest {
     pub(crate) plan: BatchPlan,
     /// The deltas of staged parts. They are logged with the writes, and the caller commits them.
     pub(crate) staged: Vec<NamedWrite>,
+    /// Set if an earlier attempt was logged on nodes that may be out of reach. No write gets a new dot then.
+    pub(crate) is_repeat: bool,
 }
 
 /// Unregisters a running batch, however its task ends.
@@ -115,7 +117,7 @@ impl BatchCoordinator {
         &self,
         replica: NodeId,
         request: Reserve,
-        level: ConsistencyLevel,
+        &BatchRequest { level, is_repeat, .. }: &BatchRequest,
         may_repeat: &OnceCell<bool>,
     ) -> Result<ReplicaReply, RpcError> {
         let (row, id, value) = (request.row.clone(), request.write_id, request.fingerprint.clone());
@@ -131,14 +133,14 @@ impl BatchCoordinator {
         let find = || Box::pin(self.pending.missed_attempt(&write, level));
         // One write tells whether the batch repeats a completed one, because a majority then has each
         // write. The batchlog nodes recognise an incomplete one.
-        if !*may_repeat.get_or_init(|| async { find().await != Verdict::New }).await {
+        if !*may_repeat.get_or_init(|| async { is_repeat || find().await != Verdict::New }).await {
             return Ok(reply);
         }
         Ok(match find().await {
-            Verdict::New => reply,
+            Verdict::New if !is_repeat => reply,
             Verdict::Repeated(rival) => ReplicaReply::Named(rival),
             // The silent replicas may have the write. The next one is asked for a dot.
-            Verdict::Unknown => ReplicaReply::Refused(Refusal::GivenUp),
+            Verdict::New | Verdict::Unknown => ReplicaReply::Refused(Refusal::GivenUp),
         })
     }
 
@@ -151,7 +153,7 @@ impl BatchCoordinator {
     ) -> BatchEvent {
         match action {
             BatchAction::Reserve { write, at: from, request } => {
-                match self.reserve(from, request, batching.level, may_repeat).await {
+                match self.reserve(from, request, batching, may_repeat).await {
                     Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
                         BatchEvent::Reserved { write, from, dot, context, not_below }
                     }
@@ -237,7 +239,7 @@ impl BatchCoordinator {
     pub(crate) fn forget_own_batches(&self, ids: &[BatchId]) {
         if let Err(error) = self.batchlog.log.forget(ids) {
             tracing::error!(%error, "cannot remove batchlog records");
-            self.health.note_storage_failure(&error);
+            self.health.note_storage_error(&error);
         }
     }
 
@@ -398,7 +400,7 @@ impl BatchCoordinator {
                 Ok(oldest) => self.floor.end_scan(PendingLog::Batches, oldest),
                 Err(error) => {
                     tracing::error!(%error, "cannot read the batchlog");
-                    self.health.note_storage_failure(&error);
+                    self.health.note_storage_error(&error);
                 }
             }
         }

@@ -21,6 +21,7 @@ use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
 use crate::replica::Replica;
+use crate::write::Receipts;
 
 /// Replicas ignore a fence that is further ahead of their clocks. After such a clock was corrected,
 /// submissions start again at the present, as after a restart.
@@ -35,6 +36,7 @@ pub(crate) struct LeaderRouter {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) receipts: Arc<Receipts>,
     pub(crate) last_sent: AtomicU64,
 }
 
@@ -155,16 +157,16 @@ impl LeaderRouter {
             })
             .filter_map(|node| Some(Actor { node, incarnation: self.rpc.incarnation_of(node)? }))
             .collect();
-        let has_home = !id.is_internal()
-            && electorate.nodes().count() < table.keyspace.placement.replicas(vnode).all().len()
-            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
-            && !broken(Mutation::IgnoreHomes);
+        let has_home = || {
+            let age = self.receipts.age_of(table.keyspace.placement.replicas(vnode), id);
+            age.is_some() && !broken(Mutation::IgnoreHomes)
+        };
         let suffice = match is_own {
             // A link can be down while its node counts as alive. The write must then fail, because
             // it would be stored unchecked. At QUORUM, a write without a home needs no local majority.
             true => {
                 level != ConsistencyLevel::Quorum
-                    || has_home
+                    || has_home()
                     || electorate.is_majority(|node| self.cluster.is_alive(node))
             }
             false => electorate.is_majority(|node| witnesses.iter().any(|it| it.node == node)),
