@@ -223,3 +223,9 @@ fn the_nemesis_impairs_only_a_minority_unless_its_budget_allows_more() {
     mixed.nemesis.as_mut().unwrap().hurt_per_dc = Some(3);
     assert!(most_hurt(&mixed) > 1);
 }
+
+#[test]
+fn atomic_batches_succeed_while_their_replicas_change() {
+    let scenario = Scenario::parse(include_str!("batches-in-moves.toml")).unwrap();
+    judge(&Vec::from_iter((1..=4).map(|seed| case(&scenario, seed))));
+}

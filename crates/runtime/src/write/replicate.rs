@@ -28,7 +28,7 @@ use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Candidates, Running, Waiting};
 use crate::env::{Env, millis};
 use crate::hints::Hints;
-use crate::load::Load;
+use crate::load::{Budget, Load};
 use crate::net::{Awaited, Call, Exchange, Rpc, UNHURRIED, encode};
 use crate::paxos::LayoutChain;
 use crate::repair::Replicate;
@@ -41,6 +41,9 @@ const BULK_BYTES: usize = 2 << 20;
 /// With more waiting requests frames fill by themselves, and beside more bytes an acknowledgement is cheap.
 const UNHURRIED_CALLS: usize = 1_024;
 const UNHURRIED_BYTES: usize = 8 << 10;
+
+/// The first pause in which this node can learn of a vnode's new owners.
+const FIRST_PAUSE_MS: u64 = 4;
 
 /// How far an ordering has brought its deltas on this node.
 pub(crate) enum LocalState<'a> {
@@ -236,6 +239,30 @@ impl WriteCoordinator {
             self.step_when_committed(call, event, &commit);
         }
         Replicating { call: Some(call), answer, level }
+    }
+
+    /// Brings decided deltas to a level. If the owners change meanwhile, the new ones get them,
+    /// because the caller cannot start its write again.
+    pub(crate) async fn replicate_decided(
+        self: &Arc<Self>,
+        budget: &Budget,
+        deltas: Deltas<'_>,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        let mut pause = FIRST_PAUSE_MS;
+        loop {
+            let call = budget.left(self.env.now());
+            let result = self
+                .replicate(&call, deltas.clone(), LocalState::Decided { level })
+                .acknowledged()
+                .await;
+            let has_time = millis(budget.left(self.env.now()).timeout) > pause;
+            if !(has_time && matches!(result, Err(RequestError::OwnersChanged { .. }))) {
+                return result;
+            }
+            self.env.pause(pause).await;
+            pause *= 2;
+        }
     }
 
     /// Plans for the current owners, and stores the deltas if this node is one of them.

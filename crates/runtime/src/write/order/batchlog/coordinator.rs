@@ -31,11 +31,12 @@ use tokio::sync::{OnceCell, oneshot};
 use super::{Batchlog, LANES, logged, stripe_of};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Spawner, failure, spawner};
+use crate::load::Budget;
 use crate::net::{Rpc, RpcError, encode};
 use crate::repair::{PendingFloor, PendingLog};
 use crate::write::group::Deltas;
 use crate::write::order::pending::{Delivery, PendingWrites, Rivals};
-use crate::write::replicate::{LocalState, WriteCoordinator};
+use crate::write::replicate::WriteCoordinator;
 
 /// How often a coordinator checks whether its batches are complete. It exceeds the sync interval,
 /// so the check finds writes that are already durable.
@@ -201,10 +202,13 @@ impl BatchCoordinator {
                 }
             }
             BatchAction::Write { write, named } => {
-                let (deltas, level) = (Deltas::of_row(named), batching.level);
-                let decided = LocalState::Decided { level };
-                let started = self.write_coordinator.replicate(&batching.call, deltas, decided);
-                match started.acknowledged().await {
+                let deltas = Deltas::of_row(named);
+                let budget = Budget::new(&batching.call, self.env.now());
+                match self
+                    .write_coordinator
+                    .replicate_decided(&budget, deltas, batching.level)
+                    .await
+                {
                     Ok(()) => BatchEvent::Written { write },
                     Err(_) => BatchEvent::NotWritten { write },
                 }

@@ -11,7 +11,6 @@ use super::stager::{Announced, Part, Stager};
 use super::unknown;
 use crate::env::Spawner;
 use crate::load::Budget;
-use crate::write::replicate::LocalState;
 
 /// How often staged parts are checked for a failed coordinator, in milliseconds.
 const CHECK_EVERY_MS: u64 = 100;
@@ -61,8 +60,7 @@ impl Stager {
         drop(hold);
         if self.replica.check_epoch(keyspace, vnode, permit.epoch()).is_err() {
             let Some(deltas) = group.deltas() else { return Ok(()) };
-            let (call, decided) = (budget.left(self.env.now()), LocalState::Decided { level });
-            return self.write_coordinator.replicate(&call, deltas, decided).acknowledged().await;
+            return self.write_coordinator.replicate_decided(budget, deltas, level).await;
         }
         self.leadership.replicate(budget, &permit, &group, (commit, None)).await
     }

@@ -22,7 +22,7 @@ use super::prober::Prober;
 use super::sequencer::Sequencer;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Waiting, raised_read_error, read_level};
-use crate::env::{Env, millis};
+use crate::env::Env;
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
@@ -322,26 +322,20 @@ impl Leadership {
         (commit, started): (Commit, Option<Waiting<PutAnswer>>),
     ) -> Result<(), RequestError> {
         let level = permit.plan.level;
-        let replicate = |local: LocalState<'static>| {
-            let call = budget.left(self.env.now());
-            Some(self.write_coordinator.replicate(&call, group.deltas()?, local))
-        };
         let mut result = match started {
             Some(started) => started.written(level).await.map(drop),
             None => {
+                let Some(deltas) = group.deltas() else { return Ok(()) };
                 let stored = LocalState::Stored { plan: WritePlan::clone(&permit.plan), commit };
-                let Some(started) = replicate(stored) else { return Ok(()) };
-                started.acknowledged().await
+                let call = budget.left(self.env.now());
+                self.write_coordinator.replicate(&call, deltas, stored).acknowledged().await
             }
         };
-        let mut pause = RETRY_PAUSE_MS;
-        while matches!(result, Err(RequestError::OwnersChanged { .. }))
-            && millis(budget.left(self.env.now()).timeout) > pause
+        if matches!(result, Err(RequestError::OwnersChanged { .. }))
+            && let Some(deltas) = group.deltas()
         {
-            self.env.pause(pause).await;
-            pause *= 2;
-            let Some(started) = replicate(LocalState::Decided { level }) else { return Ok(()) };
-            result = started.acknowledged().await;
+            result =
+                Box::pin(self.write_coordinator.replicate_decided(budget, deltas, level)).await;
         }
         result.map_err(|error| match error {
             RequestError::OwnersChanged { .. } => unreplicated(level, &error),
