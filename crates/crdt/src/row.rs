@@ -115,7 +115,7 @@ pub struct Row {
     entries: SmallVec<[Entry; 1]>,
     context: Context,
     pub(crate) write_contexts: WriteContexts,
-    /// Set in an outline, which is read and compared but never stored or joined as a row.
+    /// Set in an outline, which is read, compared and sent, but never stored or joined as a row.
     pub(crate) summary: Option<Box<Summary>>,
 }
 

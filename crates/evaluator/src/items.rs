@@ -216,7 +216,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             return Ok(false);
         }
         let subkey = Position::Item(self.policy, &write.sort_key).subkey();
-        let extent = self.overlay.measure(self.key, &subkey)?;
+        let extent = self.overlay.measure(self.key, &subkey)?.map(|it| it.extent());
         let siblings = extent.map(|it| Siblings { count: it.values, bytes: it.bytes });
         Ok(siblings.is_some_and(|it| it.lattice_has_room_for(bytes)))
     }
@@ -241,9 +241,23 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         if write.condition.is_none() && write.if_version.is_none() {
             return Ok(true);
         }
+        if write.if_version.is_none() && self.has_summarised_value(&write.sort_key)? {
+            return Ok(write.condition.is_none_or(|it| it.holds(true)));
+        }
         let entries = self.visible(&write.sort_key)?;
         Ok(write.condition.is_none_or(|it| it.holds(!entries.is_empty()))
             && write.if_version.is_none_or(|it| it == items::version(entries.iter())))
+    }
+
+    /// Whether an item's summary proves that it has a value. It does not know what ranges hide.
+    fn has_summarised_value(&mut self, sort_key: &[u8]) -> Result<bool, Stop> {
+        if !self.access.is_folded || !self.deleted.at(sort_key).is_empty() {
+            return Ok(false);
+        }
+        let (subkey, now) =
+            (Position::Item(self.policy, sort_key).subkey(), self.overlay.settings.now);
+        let outline = self.overlay.measure(self.key, &subkey)?;
+        Ok(outline.is_some_and(|row| row.summary().is_some_and(|it| it.newest(now).is_some())))
     }
 
     fn put(
@@ -265,7 +279,8 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             |old: &Entry| old.value == entry.0 && later_deadline(old.expires, expires) == expires;
         let subkey = Position::Item(self.policy, &write.sort_key).subkey();
         let row = self.overlay.row(self.key, &subkey)?;
-        if is_blind && !row.entries().is_empty() && left.iter().all(repeats) {
+        // In a history, a rollback would take the write for a merged value that was written back.
+        if is_blind && !self.access.is_folded && !left.is_empty() && left.iter().all(repeats) {
             return self.store(&write.sort_key, entry, None);
         }
         // The parts of a split fold are no stored siblings.

@@ -1,7 +1,7 @@
-//! Joins the outlines of several replicas, if they differ only by additions.
+//! Compares outlines with each other and with clocks, where they differ only by additions.
 
-use super::sum_of;
-use crate::{Context, Entry, Row, RowVersion};
+use super::{Summary, sum_of};
+use crate::{Context, DotSet, Entry, Row, RowVersion, VnodeClock};
 
 /// The join of versions that differ only by additions.
 #[derive(Clone, Debug)]
@@ -53,10 +53,41 @@ fn beyond<'r>(row: &'r Row, seen: &Context) -> Option<Vec<&'r Entry>> {
     entries.map(|it| row.is_addition(it).then_some(it)).collect()
 }
 
+#[doc(hidden)]
 impl Row {
+    /// An outline that says nothing about the entries that it leaves out.
+    #[must_use]
+    pub fn of_some_additions(additions: impl IntoIterator<Item = Entry>) -> Self {
+        Self::outline(Summary::default(), additions)
+    }
+
+    /// Whether it has an entry that is not `seen`. `None` if only the whole row can tell.
+    #[must_use]
+    pub fn has_unseen(&self, seen: &DotSet) -> Option<bool> {
+        let ends = self.summary().map_or(&[][..], Summary::ends);
+        let has_unseen = self.entries().iter().chain(ends).any(|it| !seen.contains(it.dot));
+        (has_unseen || self.lists_all_unseen(seen)).then_some(has_unseen)
+    }
+
+    /// Whether all entries that it leaves out are `seen`.
+    #[must_use]
+    pub fn lists_all_unseen(&self, seen: &DotSet) -> bool {
+        self.summary().is_none_or(|it| it.writes.is_subset(seen))
+    }
+
+    /// What a replica with this clock lacks of the row, if that is [some](Self::of_some_additions)
+    /// of its additions. Without them the row would not be [news](Self::is_news_to) to it.
+    #[must_use]
+    pub fn additions_for(&self, puller: &VnodeClock) -> Option<Self> {
+        debug_assert!(self.lists_all_unseen(puller.dots()), "the summary hides news");
+        let missing = Vec::from_iter(self.entries().iter().filter(|it| !puller.contains(it.dot)));
+        let is_part = self.summary.is_some() || missing.len() < self.entries().len();
+        (is_part && self.context().is_empty() && missing.iter().all(|it| self.is_addition(it)))
+            .then(|| Self::of_some_additions(missing.into_iter().cloned()))
+    }
+
     /// The outline without the values that a reader has already: the merged one, and the entries
     /// that `known` covers. It serves only for a [`Union`] after that reader's version.
-    #[doc(hidden)]
     #[must_use]
     pub fn abridged(mut self, known: &Context) -> Self {
         let Some(mut summary) = self.summary.take() else { return self };

@@ -24,7 +24,7 @@ pub use compare::Union;
 pub const DUE_SHARE: usize = 8;
 
 /// Stands for the entries that an outline leaves out.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Covers them and whatever the row has removed, but no listed entry.
     seen: DotSet,
@@ -115,6 +115,18 @@ impl Summary {
     #[must_use]
     pub fn first_deadline(&self) -> Option<Millis> {
         self.merged.as_ref()?.until
+    }
+
+    /// The size of its merged value.
+    #[must_use]
+    pub fn merged_bytes(&self) -> usize {
+        self.merged.as_ref().map_or(0, |it| it.value.len())
+    }
+
+    /// The newest of its values, emptied, if that is live at `now`. It proves that the row has a value.
+    #[must_use]
+    pub fn newest(&self, now: Millis) -> Option<&Entry> {
+        self.ends.last().filter(|it| it.is_visible(now))
     }
 
     pub(crate) fn ends(&self) -> &[Entry] {

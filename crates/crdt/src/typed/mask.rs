@@ -202,7 +202,10 @@ impl Hiding {
         }
     }
 
-    fn hidden_at(&self, sort_key: &[u8]) -> DotSet {
+    /// What the range tombstones hide of an item.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hidden_at(&self, sort_key: &[u8]) -> DotSet {
         self.ranges.as_ref().map(|it| it.at(sort_key)).unwrap_or_default()
     }
 

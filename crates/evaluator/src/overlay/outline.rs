@@ -1,7 +1,6 @@
 //! Uses the long rows of a lattice without reading them; see [`meridian_crdt::summary`].
 
 use bytes::Bytes;
-use meridian_crdt::summary::Extent;
 use meridian_crdt::typed::Subkey;
 use meridian_crdt::{Context, Row};
 use meridian_types::Millis;
@@ -32,11 +31,11 @@ impl<S: Snapshot> Overlay<'_, S> {
         Ok(stored.summary().map(|summary| Row::outline(summary.clone(), listed)))
     }
 
-    /// Measures a row by its outline. A row that has none is loaded instead.
-    pub(crate) fn measure(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Extent>, Stop> {
+    /// The outline of a row, to measure it. A row that has none is loaded instead.
+    pub(crate) fn measure(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Row>, Stop> {
         let Some(row) = self.outline((key, subkey), None)? else { return Ok(None) };
         if row.summary().is_some() {
-            return Ok(Some(row.extent()));
+            return Ok(Some(row));
         }
         self.admit(key, (subkey.clone(), encode(subkey)), None, row);
         Ok(None)

@@ -2,7 +2,7 @@
 //!
 //! Owns the connections to the cache servers and the backlog of changed keys.
 //!
-//! Calls `env`, `cluster`, `load` and `coordinate`.
+//! Calls `env`, `cluster`, `load`, `replica` and `coordinate`.
 
 mod invalidate;
 mod read;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::{Either, pending, select};
 use meridian_cache::{Entry, Lookup, Policy, Slot};
 use meridian_coordinator::GetDone;
+use meridian_crdt::Row;
 use meridian_service::{CallContext, RequestError};
 use meridian_types::ConsistencyLevel;
 
@@ -15,6 +16,7 @@ use super::L2;
 use crate::cluster::TableRef;
 use crate::env::{NodeOptions, Spawner, millis};
 use crate::load::Budget;
+use crate::replica::{has_long_history, is_lattice};
 
 /// What a fill costs beside its values.
 const FILL_OVERHEAD_BYTES: usize = 1 << 10;
@@ -27,18 +29,19 @@ enum Source {
 
 impl L2 {
     /// Reads a row with its context. The result is the same as without the cache, except at ONE and
-    /// `LOCAL_ONE` on a table that allows stale reads.
+    /// `LOCAL_ONE` on a table that allows stale reads. `replicas` reads without the cache, and may
+    /// yield an outline.
     pub(crate) async fn read(
         self: &Arc<Self>,
         context: &CallContext,
         (table, policy): (&TableRef, &Policy),
-        key: &Bytes,
-        level: ConsistencyLevel,
+        (key, level): (&Bytes, ConsistencyLevel),
+        replicas: impl Future<Output = Result<GetDone, RequestError>>,
     ) -> Result<GetDone, RequestError> {
         self.env.options().limits.check_key(key)?;
         let budget = Budget::new(context, self.env.now());
         let Some(slot) = self.cache.slot(policy, key) else {
-            return self.read_replicas(&budget, table, key, level).await;
+            return replicas.await;
         };
         let lookup = self.briefly(context, slot.lookup(policy.strategy.stores_reads())).await;
         let lookup = lookup.and_then(Result::ok).unwrap_or_default();
@@ -58,8 +61,8 @@ impl L2 {
                 self.unvalidated_hits.fetch_add(1, Ordering::Relaxed);
                 return Ok(done(entry.clone()));
             }
-            Some(entry) => self.validate(&budget, table, key, level, entry).await,
-            None => self.read_replicas(&budget, table, key, level).await.map(Source::Replicas),
+            Some(entry) => self.validate(&budget, (table, key), level, entry, replicas).await,
+            None => replicas.await.map(Source::Replicas),
         };
         if let Ok(Source::Cache(entry)) = &source {
             self.metrics.hits.inc();
@@ -69,7 +72,7 @@ impl L2 {
         } else {
             self.metrics.misses.inc();
             if let Ok(Source::Replicas(read)) = &source {
-                if policy.strategy.stores_reads() {
+                if policy.strategy.stores_reads() && !self.has_history(table, &read.row) {
                     let reader = read.reader.clone().unwrap_or_default();
                     self.fill(slot, lookup, Entry { row: read.row.clone(), reader, read_at });
                 } else if lookup.entry.is_some_and(|it| it.row.digest() != read.row.digest()) {
@@ -83,15 +86,11 @@ impl L2 {
         })
     }
 
-    pub(super) async fn read_replicas(
-        &self,
-        budget: &Budget,
-        table: &TableRef,
-        key: &Bytes,
-        level: ConsistencyLevel,
-    ) -> Result<GetDone, RequestError> {
-        let left = budget.left(self.env.now());
-        self.read_coordinator.get_row(&left, table, key.clone(), level, true, None)?.answer().await
+    /// Whether a row is not cached, because its replicas' summaries are cheaper to read.
+    pub(super) fn has_history(&self, table: &TableRef, row: &Row) -> bool {
+        let is_summarised =
+            || row.summary().is_some() || is_lattice(&self.env, &self.store, &table.def);
+        has_long_history(row, self.env.wall()) && is_summarised()
     }
 
     /// Asks the level's replicas for their digests. If one differs, fails or is slow, an ordinary
@@ -99,17 +98,17 @@ impl L2 {
     async fn validate(
         &self,
         budget: &Budget,
-        table: &TableRef,
-        key: &Bytes,
+        (table, key): (&TableRef, &Bytes),
         level: ConsistencyLevel,
         entry: &Entry,
+        replicas: impl Future<Output = Result<GetDone, RequestError>>,
     ) -> Result<Source, RequestError> {
         let left = budget.left(self.env.now());
         let confirm = self.read_coordinator.all_hold(&left, table, key, level, entry.row.digest());
         let mut confirm = pin!(confirm);
         let patience = self.env.options().hedge_after.unwrap_or(NodeOptions::HEDGE_AFTER);
         let slow = self.env.sleep(self.env.now().plus(millis(patience.min(left.timeout / 4))));
-        let mut read = pin!(self.read_replicas(budget, table, key, level));
+        let mut read = pin!(replicas);
         match select(confirm.as_mut(), slow).await {
             Either::Left((true, _)) => {}
             Either::Left((false, _)) => return read.await.map(Source::Replicas),

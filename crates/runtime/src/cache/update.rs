@@ -6,6 +6,7 @@ use meridian_crdt::{Context, Dot, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::LocalWrite;
 use meridian_types::{ConsistencyLevel, Hlc};
+use meridian_vfs::at_once;
 
 use super::L2;
 use crate::cluster::TableRef;
@@ -30,7 +31,12 @@ impl L2 {
         for _ in 0..ATTEMPTS {
             let Ok(before) = slot.lookup(true).await else { return Ok(Err(Unavailable)) };
             let read_at = self.env.wall();
-            let read = self.read_replicas(budget, table, key, level).await?;
+            let (reads, left) = (&self.read_coordinator, budget.left(self.env.now()));
+            let read =
+                reads.get_row(&left, table, key.clone(), level, true, None)?.answer().await?;
+            if self.has_history(table, &read.row) {
+                break;
+            }
             // Every replica refreshes the key after a write, and the first one suffices.
             if before.entry.as_ref().is_some_and(|it| it.row.entries() == read.row.entries()) {
                 return Ok(Ok(true));
@@ -53,7 +59,13 @@ impl L2 {
         change: Change,
     ) -> Result<(), Unavailable> {
         let Some(slot) = self.cache.slot(policy, key) else { return Ok(()) };
-        if change == Change::Write && policy.strategy.stores_writes() {
+        let is_long = || {
+            let name = self.store.row_key(&table.def, key.clone());
+            let read = at_once(|| self.store.read_outline(&name, &|_| true));
+            read.and_then(Result::ok).is_some_and(|it| self.has_history(table, &it.version.row))
+        };
+        let is_stored = change == Change::Write && policy.strategy.stores_writes();
+        if is_stored && !(table.def.options.merge.is_some() && is_long()) {
             let (budget, level) =
                 (Budget::new(context, self.env.now()), ConsistencyLevel::LocalOne);
             if let Ok(refreshed) = self.refresh(&budget, (table, &slot), key, level).await {

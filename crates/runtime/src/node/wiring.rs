@@ -284,7 +284,7 @@ impl Subsystems {
         let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims
             receipts; queues contention syncs });
-        let sibling_caps = build!(SiblingCaps { env store hints read_coordinator folder; tracker });
+        let sibling_caps = build!(SiblingCaps { env store hints row_reader folder; tracker });
         let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
             row_reader });
         let reads = build!(Reads { env l2 resolver rows = row_reader typed = typed_reads });

@@ -17,7 +17,7 @@ use meridian_store::IndexRange;
 use meridian_types::{Millis, VnodeId};
 use meridian_wire::client::DataOperation;
 use meridian_wire::v1::index_cursor::Sweep;
-use meridian_wire::v1::{IndexMatch, QueryIndexResponse, ReadItemsRequest};
+use meridian_wire::v1::{IndexMatch, Item, QueryIndexResponse, ReadItemsRequest};
 use prost::Message;
 
 use super::query_cursor::QueryCursor;
@@ -180,11 +180,39 @@ impl Query<'_> {
     }
 
     async fn read_item(&self, name: &Bytes) -> Result<IndexMatch, RequestError> {
-        let mut found = IndexMatch::default();
+        let (mut found, reader) = (IndexMatch::default(), &self.scans.row_reader);
         let Some((key, sort_key)) = split_name(name) else { return Ok(found) };
+        let mut function = reader.outline_function(self.table);
+        while let Some(mut item) = self.unmerged_item((&key, &sort_key), function).await? {
+            match function.take() {
+                None => reader.merge_item(self.table, (&key, &mut item), true).await?,
+                Some(id) => {
+                    if reader
+                        .merge_item_outline((self.table, id), (&key, &mut item))
+                        .await
+                        .is_none()
+                    {
+                        continue;
+                    }
+                }
+            }
+            (found.key, found.sort_key, found.version) = (key, Some(item.sort_key), item.version);
+            (found.values, found.context) = (item.values, item.context);
+            break;
+        }
+        Ok(found)
+    }
+
+    /// With the version of a `function`, one of the item's values may be its result.
+    async fn unmerged_item(
+        &self,
+        (key, sort_key): (&Bytes, &Bytes),
+        function: Option<u64>,
+    ) -> Result<Option<Item>, RequestError> {
         let read = items::Read {
             with_context: self.request.with_context,
-            ..items::Read::one(key.clone(), sort_key)
+            function,
+            ..items::Read::one(key.clone(), sort_key.clone())
         };
         let program = Program::ReadItems(Arc::new(read));
         let mut read = Transaction::new(
@@ -195,14 +223,9 @@ impl Query<'_> {
         );
         read.read_only = true;
         let reply =
-            (self.read_items)((self.scans.store.vnode_of(&key), read)).await?.into_program()?;
+            (self.read_items)((self.scans.store.vnode_of(key), read)).await?.into_program()?;
         let Some(Results::Replies(page)) = reply.results else { return Err(unexpected_reply()) };
-        if let Some(mut item) = ReadItemsRequest::decode_response(page)?.items.pop() {
-            self.scans.row_reader.merge_item(self.table, (&key, &mut item), true).await?;
-            (found.key, found.sort_key, found.version) = (key, Some(item.sort_key), item.version);
-            (found.values, found.context) = (item.values, item.context);
-        }
-        Ok(found)
+        Ok(ReadItemsRequest::decode_response(page)?.items.pop())
     }
 
     async fn read_key(&self, key: Bytes) -> Result<IndexMatch, RequestError> {

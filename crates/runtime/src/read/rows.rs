@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::GetDone;
-use meridian_crdt::summary::Extent;
+use meridian_crdt::summary::{Extent, Summary};
 use meridian_crdt::typed::items::row_name;
 use meridian_crdt::{Row, VnodeClock};
 use meridian_evaluator::distinct_values;
@@ -34,6 +34,9 @@ use crate::coordinate::{
 use crate::env::Env;
 use crate::load::Budget;
 use crate::replica::last_deadline;
+
+/// A row or an outline, and what a client sees of it.
+pub(super) type Shown = (GetDone, Result<Vec<ReadValue>, RequestError>);
 
 /// Hears of the rows that reads find with several values.
 pub(crate) trait SiblingObserver: Send + Sync {
@@ -102,33 +105,83 @@ impl RowReader {
         (table, key): (&TableRef, &Bytes),
         how: (ConsistencyLevel, bool),
         session: MaybeSession<'_>,
-    ) -> Result<(GetDone, Result<Vec<ReadValue>, RequestError>), RequestError> {
-        let mut function = self.outline_function(table);
+    ) -> Result<Shown, RequestError> {
+        let function = self.outline_function(table);
+        let done = self.read_summarised(budget, (table, key), how, session, function).await?;
+        self.show(budget, (table, key), how, session, done).await
+    }
+
+    /// As [`Self::read_shown`], from a row or an outline that has been read.
+    pub(super) async fn show(
+        &self,
+        budget: &Budget,
+        (table, key): (&TableRef, &Bytes),
+        how: (ConsistencyLevel, bool),
+        session: MaybeSession<'_>,
+        mut done: GetDone,
+    ) -> Result<Shown, RequestError> {
+        if done.row.summary().is_some() {
+            if let Some(value) = pin_with(|| self.merge_summarised(table, key, &done.row)).await {
+                return Ok((done, Ok(vec![value])));
+            }
+            // Whole rows answer where an outline cannot, and report the fault of a merge.
+            done =
+                pin_with(|| self.read_summarised(budget, (table, key), how, session, None)).await?;
+        }
+        let values = self.shown_values(table, key, &done.row).await;
+        Ok((done, values))
+    }
+
+    /// The merged value of a key's outline; `None` if only its row can answer.
+    pub(crate) async fn merge_summarised(
+        &self,
+        table: &TableRef,
+        key: &[u8],
+        outline: &Row,
+    ) -> Option<ReadValue> {
+        let function = self.outline_function(table)?;
+        let values = distinct_values(outline.merge_inputs(function, self.env.wall())?.iter());
+        self.merge_outline((table, key), function, (&values, Some(outline.extent()))).await
+    }
+
+    /// Reads a row in a session, or its outline if that has a merged value of `function`.
+    pub(crate) async fn read_summarised(
+        &self,
+        budget: &Budget,
+        (table, key): (&TableRef, &Bytes),
+        how: (ConsistencyLevel, bool),
+        session: MaybeSession<'_>,
+        function: Option<u64>,
+    ) -> Result<GetDone, RequestError> {
+        let read = |function| async move {
+            let call = budget.left(self.env.now());
+            self.read_as(&call, (table, key.clone()), how, session, function).await
+        };
+        self.outline_or_row(budget, (table, key), function, read).await
+    }
+
+    /// Repeats a read until the replicas agree on an outline, or it is time to read the row.
+    pub(crate) async fn outline_or_row<F: Future<Output = Result<GetDone, RequestError>>>(
+        &self,
+        budget: &Budget,
+        (table, key): (&TableRef, &Bytes),
+        mut function: Option<u64>,
+        read: impl Fn(Option<u64>) -> F,
+    ) -> Result<GetDone, RequestError> {
         let mut catch_up = CatchUp::new(&self.fetches, (table.def.id, key));
         loop {
-            let call = budget.left(self.env.now());
-            let done = self.read_as(&call, (table, key.clone()), how, session, function).await?;
-            if !done.needs_rows && done.row.summary().is_none() {
-                let values = self.shown_values(table, key, &done.row).await;
-                return Ok((done, values));
+            let done = read(function).await?;
+            let serves = |it: &Summary| function.is_some_and(|id| it.serves(id, self.env.wall()));
+            if !done.needs_rows && done.row.summary().is_none_or(serves) {
+                return Ok(done);
             }
             debug_assert!(function.is_some(), "a read that accepts no outline gets the row");
             if done.needs_rows
                 && let Some(at) = catch_up.next_try(done.row.extent().bytes, budget, self.env.now())
             {
                 self.env.sleep(at).await;
-                continue;
-            }
-            // Whole rows answer where an outline cannot, and report the fault of a merge.
-            if let Some(function) = function.take().filter(|_| !done.needs_rows)
-                && let Some(inputs) = done.row.merge_inputs(function, self.env.wall())
-            {
-                let values = (&distinct_values(inputs.iter())[..], Some(done.row.extent()));
-                if let Some(value) =
-                    pin_with(|| self.merge_outline((table, key), function, values)).await
-                {
-                    return Ok((done, Ok(vec![value])));
-                }
+            } else {
+                function = None;
             }
         }
     }
@@ -308,9 +361,10 @@ impl RowReader {
         let vnode = self.store.vnode_of(key);
         let (part, reread_at) = session.split_for_write(table.def.keyspace, vnode, *level);
         if let Some(asked) = reread_at {
-            let call = budget.left(self.env.now());
-            let read = self.read(&call, table, key.clone(), asked, true, Some(&part)).await;
-            read.map_err(|error| raised_read_error(*level, asked, error))?;
+            let function = self.outline_function(table);
+            let read =
+                self.read_summarised(budget, (table, key), (asked, true), Some(&part), function);
+            read.await.map_err(|error| raised_read_error(*level, asked, error))?;
         }
         Ok(part)
     }

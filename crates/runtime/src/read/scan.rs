@@ -46,8 +46,8 @@ pub(super) struct Progress<'a> {
     /// ring. It starts no segment after this time.
     pause_at: Millis,
     has_advanced: bool,
-    /// Whether keys with long histories are read one by one, as outlines.
-    uses_outlines: bool,
+    /// The version of the table's lattice, if rows with long histories are read one by one, as outlines.
+    pub(super) function: Option<u64>,
 }
 
 /// Serves table scans.
@@ -70,12 +70,12 @@ impl Scans {
     ) -> Result<ScanOutcome, RequestError> {
         let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
         let mut progress = Progress::new(self, budget, (table, scan), start, session);
+        progress.function = self.row_reader.outline_function(table);
         if table.item_policy.is_some() {
             Box::pin(progress.scan_partitions()).await?;
         } else if table.is_typed() {
             Box::pin(progress.scan_keys()).await?;
         } else {
-            progress.uses_outlines = self.row_reader.outline_function(table).is_some();
             while let Some(after) = progress.next_start() {
                 let items = progress.next_items(after, scan.limit - progress.rows.len()).await?;
                 progress.take_rows(items).await?;
@@ -107,7 +107,7 @@ impl<'a> Progress<'a> {
             at: Some(start),
             pause_at: scans.env.now().plus(millis(context.timeout) / 2),
             has_advanced: false,
-            uses_outlines: false,
+            function: None,
         }
     }
 
@@ -154,7 +154,7 @@ impl<'a> Progress<'a> {
         let (rest, level) =
             page_request(table, segment, self.scan.consistency, after, self.session);
         // One more than wanted shows where the next page starts.
-        let (prefix, omits_histories) = (self.prefix.clone(), self.uses_outlines);
+        let (prefix, omits_histories) = (self.prefix.clone(), self.function.is_some());
         let request = PageRequest { limit: wanted + 1, prefix, omits_histories, ..rest };
         let page =
             self.scans.read_coordinator.page_of(&context, table, segment, request, level).await;
@@ -211,7 +211,7 @@ impl<'a> Progress<'a> {
     ) -> Result<Option<ScanRow>, RequestError> {
         let (reader, with_values) = (&self.scans.row_reader, self.scan.with_values);
         let (key, row, merged) = match item {
-            PageItem::Differs(RingPosition { key, .. }) if self.uses_outlines => {
+            PageItem::Differs(RingPosition { key, .. }) if self.function.is_some() => {
                 let how = (self.scan.consistency, false);
                 let read = reader.read_shown(self.budget, (self.table, &key), how, self.session);
                 let (done, merged) = Box::pin(read).await?;

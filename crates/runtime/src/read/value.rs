@@ -40,23 +40,49 @@ impl Reads {
             let context = get.with_context.then(|| self.resolver.nothing_seen(table, key));
             return Ok(ValueReply::read(values, context));
         }
+        let how = (level, get.with_context);
         let (done, values) = match table.l2.as_ref().filter(|_| session.is_none()) {
             Some(policy) => {
-                let call = budget.left(self.env.now());
-                let done = Box::pin(self.l2.read(&call, (table, policy), key, level)).await?;
-                let values = self.rows.shown_values(table, key, &done.row).await;
-                (done, values)
+                pin_with(|| async {
+                    let (call, function) =
+                        (budget.left(self.env.now()), self.rows.outline_function(table));
+                    let replicas = self.rows.read_summarised(
+                        budget,
+                        (table, key),
+                        (level, true),
+                        None,
+                        function,
+                    );
+                    let done = self.l2.read(&call, (table, policy), (key, level), replicas).await?;
+                    self.rows.show(budget, (table, key), how, None, done).await
+                })
+                .await?
             }
-            None => {
-                let how = (level, get.with_context);
-                self.rows.read_shown(budget, (table, key), how, session).await?
-            }
+            None => self.rows.read_shown(budget, (table, key), how, session).await?,
         };
         let values = values?;
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let seen = done.reader.filter(|_| get.with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
         Ok(ValueReply::read(values, seen.map(|seen| self.resolver.seal(table, key, &seen))))
+    }
+
+    /// Reads a key only for the effect on a session and on the replicas that answer.
+    pub(crate) async fn observe(
+        &self,
+        budget: &Budget,
+        (table, key): (&Arc<TableRef>, &Bytes),
+        level: ConsistencyLevel,
+        session: MaybeSession<'_>,
+    ) -> Result<(), RequestError> {
+        match self.rows.outline_function(table).filter(|_| !table.is_typed()) {
+            None => self.stored(budget, (table, key), level, session).await.map(drop),
+            function => self
+                .rows
+                .read_summarised(budget, (table, key), (level, false), session, function)
+                .await
+                .map(drop),
+        }
     }
 
     /// A key's values as they were written.

@@ -50,7 +50,7 @@ pub(crate) use evaluate::{
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
 pub(crate) use meridian_evaluator::siblings::Siblings;
-pub(crate) use outlines::{LISTED, LISTED_MS, is_summary_due};
+pub(crate) use outlines::{LISTED, LISTED_MS, has_long_history, is_summary_due};
 pub(crate) use read::{Reading, digest_for};
 pub(crate) use server::ReplicaServer;
 pub(crate) use sync_group::SyncGroup;

@@ -13,7 +13,7 @@ use super::Replica;
 pub(crate) const LISTED: usize = 64;
 
 /// An outline with this many gets a new summary.
-const MOST_LISTED: usize = LISTED + 32;
+pub(super) const MOST_LISTED: usize = LISTED + 32;
 
 /// An addition that is older than this has normally reached the other replicas of the datacenter.
 pub(crate) const LISTED_MS: u64 = 250;
@@ -49,9 +49,9 @@ pub(crate) fn is_summary_due(row: &Row, needs_value: bool, now: Millis) -> bool 
     is_long && !(needs_value && row.live(now).count() != row.live(soon).count())
 }
 
-/// Whether a scan should get the outline of this row by itself, instead of the row in its page.
-pub(super) fn has_long_history(row: &Row, now: Millis) -> bool {
-    row.entries().len() >= MOST_LISTED && is_summary_due(row, true, now)
+/// Whether a row is an outline, or so long that a scan or a cache should leave it to one.
+pub(crate) fn has_long_history(row: &Row, now: Millis) -> bool {
+    row.summary().is_some() || row.entries().len() >= MOST_LISTED && is_summary_due(row, true, now)
 }
 
 impl Replica {
@@ -129,7 +129,11 @@ impl Replica {
         if delta.entry.dot.counter.is_multiple_of(CHECKED_WRITES)
             && self.adds_to_history(row, delta)
         {
-            self.summaries.add(row, false, None);
+            // An index needs the merged value on every replica.
+            let (catalog, table) = (self.store.catalog(), self.store.table(row.table));
+            let is_indexed =
+                table.is_some_and(|it| catalog.table_settings(&it.name).indexes().next().is_some());
+            self.summaries.add(row, is_indexed, None);
         }
     }
 

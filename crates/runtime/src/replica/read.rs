@@ -12,7 +12,7 @@ use meridian_types::{
 };
 
 use super::Replica;
-use super::outlines::has_long_history;
+use super::outlines::{MOST_LISTED, has_long_history};
 
 /// The result of a local read.
 pub(crate) struct Reading {
@@ -31,7 +31,11 @@ impl Replica {
     /// Reads a page, and returns it with the commit that must settle first.
     pub(crate) fn read_page(&self, request: &PageRequest) -> Result<(PageReply, Commit), Refusal> {
         let PageRequest { keyspace, table, after, until, limit, prefix, kind, class, .. } = request;
-        let page = self.store.page(*table, after.as_ref(), *until, *limit, prefix);
+        let (store, from) = (&self.store, after.as_ref());
+        let page = match request.omits_histories {
+            true => store.page_of_outlines(*table, from, *until, (*limit, prefix), MOST_LISTED),
+            false => store.page(*table, from, *until, *limit, prefix),
+        };
         let page = page.map_err(|error| self.refusal(&error))?;
         let vnode_of =
             |token: u64| self.cluster.topology().vnode_of(Token(u128::from(token) << 64));

@@ -77,11 +77,10 @@ impl Delivery {
         if self.is_done() {
             return Ok((Vec::new(), None));
         }
-        let all = match &self.rows {
-            Rows::Items(items) => items.initial,
-            Rows::Entries(entries) => entries.is_reset,
+        let page = match &self.rows {
+            Rows::Items(items) => items.page((view, &self.key), &self.left)?,
+            Rows::Entries(it) => view.rows(&self.key, &self.left, it.is_reset, RESPONSE_BYTES)?,
         };
-        let page = view.rows(&self.key, &self.left, all, RESPONSE_BYTES)?;
         self.left.start = page.next.unwrap_or_else(|| self.left.end.clone());
         let (key, is_done, has_begun) = (self.key.key.clone(), self.is_done(), self.has_begun);
         let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
@@ -89,6 +88,7 @@ impl Delivery {
         let (events, next_expiry) = match &mut self.rows {
             Rows::Items(items) => {
                 let ([whole, deltas], next_expiry) = items.read((view, &self.key), &page.rows)?;
+                let function = items.function();
                 let has_deltas = !deltas.is_empty();
                 let has_whole = !whole.is_empty() || is_done && has_begun && !has_deltas;
                 let event = |items, is_delta, more: u64| {
@@ -97,6 +97,7 @@ impl Delivery {
                         items,
                         flags: flags | more,
                         is_delta,
+                        function,
                     })
                 };
                 let whole =
@@ -106,8 +107,8 @@ impl Delivery {
                 (Vec::from_iter(whole.into_iter().chain(deltas)), next_expiry)
             }
             Rows::Entries(entries) => {
-                let mut state = entries.read(&page.rows)?;
-                state.count = flags | flag(all && !has_begun, KeyChange::RESET);
+                let (is_reset, mut state) = (entries.is_reset, entries.read(&page.rows)?);
+                state.count = flags | flag(is_reset && !has_begun, KeyChange::RESET);
                 let is_needed = state.elements.len() > 1 || is_done;
                 let change =
                     KeyChange { key, state: WatchedState::Typed(state), merge_fault: None };

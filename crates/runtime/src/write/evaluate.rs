@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::Transaction;
-use meridian_crdt::{Context, Dot, Row, discards};
+use meridian_crdt::{Context, Dot, Entry, Row, discards};
 use meridian_service::{Condition, RequestError, Results, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WantedRow, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
@@ -201,7 +201,10 @@ impl RowEvaluator {
             |wanted: bool| wanted.then(|| self.replica.row_version(&name, now)).transpose();
         // Taken before the row, so that it never covers a write that the reply does not show.
         let mut current = version(transaction.with_versions).map_err(refused)?;
-        let read = self.store.read_with_commit(&name).map_err(refused)?;
+        // A put that sets its own expiry needs to know only whether the key has a value.
+        let is_put = command.is_some_and(|it| it.value().is_some() && !it.action.reads_expiry());
+        let read = self.store.read_outline(&name, &|it| is_put && it.newest(now).is_some());
+        let read = read.map_err(refused)?;
         // Taken after the row, so that the command replaces no write that its guard does not cover.
         let checked = version(!transaction.watched.is_empty()).map_err(refused)?;
         let (row, mut clock, mut commit) = (read.version.row, read.version.clock, read.commit);
@@ -217,6 +220,10 @@ impl RowEvaluator {
                 (reply_to_retry(command), Some(Minted { delta, retried: true, commit }))
             } else {
                 let seen = confirmed_context(table, level, &row, row.reader_context(&clock));
+                let newest = row.summary().and_then(|it| it.newest(now)).cloned();
+                // It must not expire before it is evaluated, because the key may have other values.
+                let lasting = newest.map(|it| Entry { expires: None, ..it });
+                let row = lasting.map_or(row, |it| Row::new([it], Context::default()));
                 let (reply, write) = self.evaluate(table, (command, edit), Some(&(row, seen)))?;
                 let minted = write.map(|write| match mint {
                     Mint::Stored(epoch) => {

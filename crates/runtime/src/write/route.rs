@@ -141,8 +141,8 @@ impl Dispatcher {
         let follow_session = |has_written| async move {
             let Some(session) = scope.session else { return Ok(()) };
             let key = (task.table, &command.key);
-            match self.reads.stored(budget, key, target.quorum(), Some(session)).await {
-                Ok(_) | Err(RequestError::Mistyped(_)) => Ok(()),
+            match self.reads.observe(budget, key, target.quorum(), Some(session)).await {
+                Ok(()) | Err(RequestError::Mistyped(_)) => Ok(()),
                 Err(error) => Err(target.relabel(error, has_written)),
             }
         };

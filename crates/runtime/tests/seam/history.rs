@@ -24,7 +24,7 @@ fn quorum_read(table: &Table<'_>, node: u32) -> String {
 }
 
 /// Reads through every node until the replicas have summarised the row.
-fn summarise(table: &Table<'_>) {
+pub(super) fn summarise(table: &Table<'_>) {
     for _ in 0..2 {
         table.cluster.world.pass(1_000);
         (1..=3).for_each(|node| _ = table.get_from(node).unwrap());

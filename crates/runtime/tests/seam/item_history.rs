@@ -15,13 +15,13 @@ use super::items::{FAR, Partition, TABLE, delete_range, expiring, on, put};
 use super::*;
 
 /// The sort key under test. A range delete gives the items before it tombstones, and only hides it.
-const KEY: u8 = 20;
+pub(super) const KEY: u8 = 20;
 
-fn change(number: u32) -> ItemWrite {
+pub(super) fn change(number: u32) -> ItemWrite {
     put(KEY, &format!("[{number}]"))
 }
 
-fn get(room: &Partition, node: u32) -> Option<Item> {
+pub(super) fn get(room: &Partition, node: u32) -> Option<Item> {
     let (mut request, mut range) = (ReadItemsRequest::default(), SortKeyRange::default());
     range.equals = Some(vec![KEY].into());
     (request.table, request.partition) = (TABLE.into(), "room".into());
@@ -57,7 +57,7 @@ fn whole(room: &Partition) -> Option<(String, BTreeSet<u32>)> {
     (!all.values.is_empty()).then(|| (format!("{:016x}", all.version()), merged))
 }
 
-fn summarise(room: &Partition, node: u32) {
+pub(super) fn summarise(room: &Partition, node: u32) {
     for _ in 0..2 {
         room.0.world.pass(1_000);
         get(room, node);
@@ -196,4 +196,16 @@ fn an_item_that_one_replica_has_lost_is_found_by_the_summary_of_another() {
         store.forge(&row, &Row::default()).unwrap();
         assert_eq!(get(&room, 1).unwrap().values[0].value, list(0..300), "node {node}");
     }
+}
+
+#[test]
+fn a_put_without_a_context_replaces_nothing_so_a_rollback_restores_it() {
+    let room = Partition::new("merge:union-json");
+    room.write(1, [change(0)]);
+    room.write(1, [on(KEY, Action::Delete(true))]);
+    (0..2).for_each(|_| room.write(1, [change(1)]));
+    let (store, name) = row_on(&room, 1);
+    let row = store.read(&name).unwrap().row;
+    let live = Vec::from_iter(row.live(room.0.world.wall()).map(|it| row.is_addition(it)));
+    assert_eq!(live, [true, true]);
 }

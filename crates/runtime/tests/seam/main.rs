@@ -16,6 +16,7 @@ mod failover;
 mod fields;
 mod folding;
 mod history;
+mod history_reads;
 mod indexes;
 mod item_history;
 mod items;

@@ -9,15 +9,16 @@ use std::num::NonZeroU64;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::Entry;
-use meridian_crdt::Row;
-use meridian_lsm::WriteBatch;
+use meridian_crdt::typed::items::merge_id;
+use meridian_crdt::{DotSet, Entry, Row};
+use meridian_lsm::{Snapshot, WriteBatch};
 use meridian_types::Millis;
 
-use super::{IndexPage, IndexScan, Indexer};
+use super::{IndexPage, IndexScan, Indexer, NEVER};
 use crate::error::StoreError;
 use crate::format::index::{self, MARKS};
 use crate::format::key::StoredKey;
+use crate::tables::outlines::Outlines;
 
 /// A step ends after this many rows, or bytes of siblings and entries.
 const STEP_ROWS: usize = 256;
@@ -129,13 +130,14 @@ impl Indexer<'_> {
     ) -> Result<bool, StoreError> {
         let (key, tree) = (index::marked_key(mark), &self.index.tree);
         let (vnode, stored_key) = self.locate(&mark.slice_ref(key));
-        let row = self.table.row_at(&stored_key, &self.engine.snapshot())?;
-        let digest = row.digest().to_be_bytes();
+        let read = || self.row_to_merge(&stored_key, &self.engine.snapshot(), merge);
+        let row = read()?;
+        let digest = row.set_digest().to_be_bytes();
         // Returns the vnode lock, or `None` if the row has changed. Earlier pieces are then stale.
         let store = |mut batch: WriteBatch, entries: &BTreeSet<StoredKey>| {
             entries.iter().for_each(|entry| batch.put(tree, entry, digest));
             let locked = self.writer.lock(&self.table.vnodes, vnode)?;
-            if merge.is_cancelled() || self.table.row_now(&stored_key)? != row {
+            if merge.is_cancelled() || read()? != row {
                 return Ok(None);
             }
             entries.iter().for_each(|entry| self.index.dead.revive(entry));
@@ -144,9 +146,9 @@ impl Indexer<'_> {
         let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
         batch.delete(tree, mark);
         let (mut entries, mut waiting, mut written) = (BTreeSet::new(), 0, 0);
-        if row.entries().len() > 1 {
+        if row.entries().len() > 1 || row.summary().is_some() {
             batch.put(tree, current, b"");
-            for value in merged_values(&row, merge, bytes) {
+            for value in self.merged_values(&row, merge, bytes) {
                 // Each deadline has a merged value. The mark stays due until all are stored.
                 if waiting >= STEP_BYTES {
                     if store(WriteBatch::new(), &std::mem::take(&mut entries))?.is_none() {
@@ -168,15 +170,49 @@ impl Indexer<'_> {
         self.index.backlog.lock().remove(mark);
         Ok(true)
     }
+
+    /// A row, or its outline if that has a merged value and no deadline.
+    pub(super) fn row_to_merge(
+        &self,
+        stored_key: &[u8],
+        at: &Snapshot,
+        merge: &dyn IndexMerge,
+    ) -> Result<Row, StoreError> {
+        let lasts = |_: &[u8], outline: &Row| {
+            outline.summary().is_some_and(|it| it.serves(self.summary_id(merge), NEVER))
+                && outline.entries().iter().all(|it| it.expires.is_none())
+        };
+        let suffices = merge.is_lattice().then_some(&lasts as _);
+        Outlines { table: self.table, at, suffices }.row(stored_key)
+    }
+
+    /// Identifies the merged values of whole rows. An index knows nothing of range tombstones.
+    fn summary_id(&self, merge: &dyn IndexMerge) -> u64 {
+        let function = merge.id().get();
+        if self.table.is_typed() { merge_id(function, &DotSet::default()) } else { function }
+    }
+
+    /// The merged values of what [`Self::row_to_merge`] has read. Adds the size of the function's
+    /// inputs to `bytes`.
+    pub(super) fn merged_values(
+        &self,
+        row: &Row,
+        merge: &dyn IndexMerge,
+        bytes: &mut usize,
+    ) -> Vec<Bytes> {
+        if row.summary().is_none() {
+            return merged_by_deadline(row, merge, bytes);
+        }
+        let inputs = row.merge_inputs(self.summary_id(merge), NEVER).unwrap_or_default();
+        let (values, mut seen) = (inputs.into_iter().filter_map(|it| it.value), BTreeSet::new());
+        let siblings = Vec::from_iter(values.filter(|it| seen.insert(it.clone())));
+        *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
+        if siblings.len() > 1 { Vec::from_iter(merge.merge(&siblings)) } else { siblings }
+    }
 }
 
-/// A row's merged value now and after each expiry of a sibling, which no write announces. Adds the
-/// size of the function's inputs to `bytes`.
-pub(super) fn merged_values(
-    row: &Row,
-    merge: &dyn IndexMerge,
-    bytes: &mut usize,
-) -> impl Iterator<Item = Bytes> {
+/// A row's merged value now and after each expiry of a sibling, which no write announces.
+fn merged_by_deadline(row: &Row, merge: &dyn IndexMerge, bytes: &mut usize) -> Vec<Bytes> {
     let (view, past) = (row.for_readers(), merge.past());
     // Going back in time from the last deadline, each step only adds values.
     let mut live = Vec::from_iter(view.live(past));
@@ -202,5 +238,6 @@ pub(super) fn merged_values(
             merged = earlier;
         }
     }
-    results.into_iter().rev()
+    results.reverse();
+    results
 }

@@ -21,6 +21,7 @@ use crate::format::index_range::IndexRange;
 use crate::format::key::StoredKey;
 use crate::tables::Tables;
 use crate::tables::indexes::{Index, absent_versions};
+use crate::tables::outlines::Outlines;
 use crate::tables::table::Table;
 use crate::write::Writer;
 
@@ -76,7 +77,14 @@ impl Indexer<'_> {
     ) -> Result<Option<Millis>, StoreError> {
         let Some(key) = IndexRange::key_of(entry) else { return Ok(None) };
         let (vnode, stored_key) = self.locate(&key);
-        let row = self.table.row_at(&stored_key, at)?;
+        let has_entry = |_: &[u8], outline: &Row| {
+            is_digest_of(outline, digest) || self.deadline(&key, outline, (entry, digest)).is_some()
+        };
+        let row =
+            Outlines { table: self.table, at, suffices: Some(&has_entry) }.row(&stored_key)?;
+        if row.summary().is_some() {
+            return Ok(Some(NEVER));
+        }
         *bytes += row.entries().iter().flat_map(|it| &it.value).map(Bytes::len).sum::<usize>();
         *bytes += self.parsed.borrow_mut().take_cost_bytes();
         // The renewal that ends a value may be an orphan, which a rebuild discards.
@@ -92,8 +100,7 @@ impl Indexer<'_> {
             let mut absent = row.entries().iter().flat_map(|it| absent_versions(it, row.entries()));
             return absent.next().map(|_| NEVER);
         }
-        // The entry of a merged value holds the digest of the row that it was computed from.
-        let is_merged = !digest.is_empty() && digest == row.digest().to_be_bytes();
+        let is_merged = is_digest_of(row, digest);
         let has_entry = |value: &&Entry| match is_merged {
             true => value.value.is_some() && value.expires != Some(Renewal::EXPIRES),
             false => self.parsed.borrow_mut().has_entry(self.index, (key, value), entry),
@@ -109,4 +116,11 @@ impl Indexer<'_> {
         let token = self.tables.token_of(&self.table.def, key).unwrap_or_default();
         (self.tables.count().vnode_of(token), self.table.stored_key(token.high(), key))
     }
+}
+
+/// The entry of a merged value holds the set digest of the row that it was computed from. Up to 0.1.2
+/// it held the row's digest.
+fn is_digest_of(row: &Row, digest: &[u8]) -> bool {
+    let Ok(digest) = digest.try_into().map(u128::from_be_bytes) else { return false };
+    digest == row.set_digest() || row.summary().is_none() && digest == row.digest()
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_lsm::Snapshot;
 
-use super::merged::merged_values;
 use super::page::View;
 use super::{IndexMerge, IndexPage, IndexScan, Indexer};
 use crate::error::StoreError;
@@ -69,11 +68,16 @@ impl Indexer<'_> {
             .ok()?;
             (end < wanted.range.end).then_some(end)
         };
-        let row = self.table.row_at(&self.locate(key).1, snapshot)?;
+        let (_, stored_key) = self.locate(key);
+        let row = match merge.filter(|_| !is_overflow) {
+            Some(merge) => self.row_to_merge(&stored_key, snapshot, merge)?,
+            None => self.table.row_at(&stored_key, snapshot)?,
+        };
         let own = row.entries().iter().filter(|_| is_overflow).filter_map(|it| it.value.clone());
         let mut entries = Vec::from_iter(own.filter_map(first_of));
         if let Some(merge) = merge {
-            entries.extend(merged_values(&row, merge, &mut 0).filter_map(first_of));
+            entries
+                .extend(self.merged_values(&row, merge, &mut 0).into_iter().filter_map(first_of));
         }
         Ok(entries)
     }

@@ -15,6 +15,7 @@ use crate::format::key::{self, end_behind, last_bound};
 use crate::replica_state::VnodeKind;
 use crate::tables::Tables;
 use crate::tables::hot_keys::HotKeys;
+use crate::tables::outlines::{Outlines, Suffices};
 use crate::tables::skip_cleared::Passing;
 use crate::tables::table::{Table, proven};
 use crate::vnode::recent_dots::RecentDots;
@@ -92,12 +93,10 @@ impl RowReader<'_> {
             let snapshot = self.engine.snapshot();
             (vnode.clock().clone(), snapshot, vnode.commit(), may_have_orphans, is_sampled)
         };
-        let outline = match suffices.filter(|_| !may_have_orphans) {
-            Some(suffices) => (place.table.summaries.outline_at(&place.key, &snapshot)?)
-                .filter(|it| it.summary().is_some_and(suffices)),
-            None => None,
-        };
-        let mut row = outline.map_or_else(|| place.table.row_at(&place.key, &snapshot), Ok)?;
+        let suffices = suffices.filter(|_| !may_have_orphans);
+        let serves = suffices.map(|it| move |_: &[u8], row: &Row| row.summary().is_some_and(it));
+        let suffices = serves.as_ref().map(|it| it as _);
+        let mut row = Outlines { table: &place.table, at: &snapshot, suffices }.row(&place.key)?;
         if is_sampled {
             place.table.vnodes.lock(place.vnode).load.sampled_read(&row);
             self.hot_keys.note(&place);
@@ -113,8 +112,8 @@ impl RowReader<'_> {
         table: TableId,
         after: Option<&RingPosition>,
         until: u64,
-        limit: usize,
-        prefix: &[u8],
+        (limit, prefix): (usize, &[u8]),
+        suffices: Suffices<'_>,
     ) -> Result<StorePage, StoreError> {
         let table = self.tables.get(table)?;
         let start = match after {
@@ -126,7 +125,8 @@ impl RowReader<'_> {
         let mut page = StorePage::default();
         let (mut bytes, mut passing) = (0, Passing::default());
         let snapshot = self.engine.snapshot();
-        let mut scan = table.tree.scan((start, last_bound(until)), &snapshot);
+        let rows = Outlines { table: &table, at: &snapshot, suffices };
+        let mut scan = rows.scan((start, last_bound(until)));
         while let Some(stored) = scan.next() {
             if page.examined == PAGE_ROWS_EXAMINED
                 || page.rows.len() == limit
@@ -136,29 +136,29 @@ impl RowReader<'_> {
                 return Ok(page);
             }
             page.examined += 1;
-            let seen = page.end.as_ref().map_or(&b""[..], |end| &end.key);
-            let (key, value) = stored.map_err(|cause| table.failed(seen, cause))?;
+            let (key, found) = stored?;
             let position = table.position(&key).map_err(table.undecodable(&key))?;
             let fits = position.key.starts_with(prefix);
             if !fits && position.token == until && position.key[..] > *prefix {
                 break;
             }
             if fits {
-                let size = key.len() + value.len();
+                let size = key.len() + found.size();
                 let row = match self.tables.count().vnode_of(key::token_from_high(position.token)) {
                     vnode if table.vnodes.standing(vnode).kind() == VnodeKind::Rebuilding => {
                         self.proven_row(&table, vnode, &key)?
                     }
-                    _ => table.decode(&key, Some(value))?,
+                    _ => found.decode(&table, &key)?,
                 };
+                let is_outline = row.summary().is_some();
                 if table.is_typed()
+                    && !is_outline
                     && passing.hides((&*table, &snapshot), (&key, &position.key), &row)?
                 {
                     if let Some(next) = passing.next(self.recent, &table, &key) {
-                        let range = (Bound::Included(next), last_bound(until));
-                        scan = table.tree.scan(range, &snapshot);
+                        scan = rows.scan((Bound::Included(next), last_bound(until)));
                     }
-                } else if !row.entries().is_empty() {
+                } else if is_outline || !row.entries().is_empty() {
                     bytes += size;
                     page.rows.push((position.clone(), row));
                 }

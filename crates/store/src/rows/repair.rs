@@ -71,7 +71,8 @@ impl Joiner<'_> {
     /// the vnode lock. It stops before they would push each other out.
     fn load(&self, run: &[(Place, &Row)]) {
         let (snapshot, mut bytes) = (self.engine.snapshot().uncached(), 0);
-        for (place, _) in run.iter().take(2 * JOINED_TOGETHER) {
+        for (place, _) in run.iter().filter(|it| it.1.summary().is_none()).take(2 * JOINED_TOGETHER)
+        {
             // The join reports a row that cannot be read.
             let stored = place.table.tree.get(&place.key, &snapshot).unwrap_or_default();
             bytes += stored.map_or(0, |it| it.len());
@@ -92,6 +93,10 @@ impl Joiner<'_> {
         let (all, mut changed) = (peer.to_context(), 0);
         let mut joining = JoinBatch::begin(self, vnodes, vnode, None)?;
         for (place, row) in run {
+            if row.summary().is_some() {
+                changed += usize::from(joining.add(&place, row.entries())?);
+                continue;
+            }
             // Mostly the clock says all that a row covers.
             let is_covered = row.context().is_empty()
                 && row.entries().iter().all(|entry| all.contains(entry.dot));

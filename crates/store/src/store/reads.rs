@@ -227,7 +227,23 @@ impl Store {
         limit: usize,
         prefix: &[u8],
     ) -> Result<StorePage, StoreError> {
-        self.reader().page(table, after, until, limit, prefix)
+        self.reader().page(table, after, until, (limit, prefix), None)
+    }
+
+    /// As [`Self::page`], with outlines in place of the rows that have so many values.
+    ///
+    /// # Errors
+    /// As [`Self::page`].
+    #[doc(hidden)]
+    pub fn page_of_outlines(
+        &self,
+        table: TableId,
+        after: Option<&RingPosition>,
+        until: u64,
+        rows: (usize, &[u8]),
+        values: usize,
+    ) -> Result<StorePage, StoreError> {
+        self.reader().page(table, after, until, rows, Some(&|_, it| it.extent().values >= values))
     }
 
     /// Up to `limit` rows of a key after `after`, with the head row of the same instant.

@@ -40,6 +40,14 @@ impl Store {
         fs.room(dir)
     }
 
+    /// How often a row with a long history was read whole since the store was opened.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_reads(&self) -> u64 {
+        let view = self.owners.tables.pinned_view();
+        view.tables.values().map(|table| table.summaries.long_reads.get()).sum()
+    }
+
     /// What the store holds and has done.
     #[must_use]
     pub fn stats(&self) -> StoreStats {

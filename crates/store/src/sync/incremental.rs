@@ -87,14 +87,15 @@ fn merge(
             (Ok(key), Looked::Passed(last)) => key <= last,
         };
         while let Some(key) = contexts.next_if(comes_first) {
-            if page.look_for(table, &key?, snapshot)? {
+            if page.look_for(table, (&key?, true), snapshot)? {
                 return Ok(true);
             }
         }
         match written {
             Looked::Changed(key) => {
-                contexts.next_if(|context| matches!(context, Ok(other) if *other == key));
-                if page.look_for(table, &key, snapshot)? {
+                let context =
+                    contexts.next_if(|context| matches!(context, Ok(other) if *other == key));
+                if page.look_for(table, (&key, context.is_some()), snapshot)? {
                     return Ok(true);
                 }
             }

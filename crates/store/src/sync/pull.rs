@@ -16,6 +16,7 @@ use crate::engine::counters::Counters;
 use crate::error::StoreError;
 use crate::replica_state::{PeerStanding, VnodeKind};
 use crate::tables::Tables;
+use crate::tables::outlines::{Found, Outlines};
 use crate::tables::table::{Table, proven};
 use crate::vnode::recent_dots::{RecentDots, StoredRow};
 use crate::vnode::retired::{RetiredActors, missing_dots};
@@ -30,6 +31,9 @@ const ALWAYS_LOOKED_UP: u64 = 16;
 
 /// Entries that a search only passes; as many cost what one row does that is looked at.
 const PASSED_AS_ONE: usize = 10;
+
+/// The approximate size of an addition besides its value.
+const ADDITION_BYTES: usize = 24;
 
 /// A page of a pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +74,7 @@ impl VnodePage {
 pub struct PullSource {
     place: (KeyspaceId, VnodeId),
     full: bool,
+    sends_additions: bool,
     /// A page without rows.
     header: VnodePage,
     collected: VnodeClock,
@@ -83,6 +88,13 @@ impl PullSource {
     #[must_use]
     pub const fn collected(&self) -> &VnodeClock {
         &self.collected
+    }
+
+    /// Lets the pages have only the [additions](Row::additions_for) of a merged row that the puller
+    /// lacks. A full pull and a replica that is rebuilding still send rows.
+    #[doc(hidden)]
+    pub fn send_additions(&mut self) {
+        self.sends_additions = !self.full && self.header.standing.kind != VnodeKind::Rebuilding;
     }
 }
 
@@ -137,7 +149,7 @@ impl PullServer<'_> {
         };
         let header = VnodePage { closings, ..VnodePage::empty(clock, standing, fence) };
         let (collected, snapshot) = (collected.unwrap_or_default(), snapshot.uncached());
-        Ok(PullSource { place, full, header, collected, rows, snapshot })
+        Ok(PullSource { place, full, sends_additions: false, header, collected, rows, snapshot })
     }
 
     pub(crate) fn page(
@@ -152,6 +164,7 @@ impl PullServer<'_> {
             page: source.header.clone(),
             puller,
             full,
+            sends_additions: source.sends_additions,
             bytes_left: max_bytes,
             rows_left: PULL_ROWS_EXAMINED,
             entries_left: PULL_ROWS_EXAMINED * PASSED_AS_ONE,
@@ -211,6 +224,7 @@ pub(crate) struct Pulling<'a> {
     pub(super) page: VnodePage,
     puller: &'a VnodeClock,
     full: bool,
+    sends_additions: bool,
     bytes_left: usize,
     pub(super) rows_left: usize,
     /// How many more entries a search may pass.
@@ -220,22 +234,18 @@ pub(crate) struct Pulling<'a> {
 }
 
 impl Pulling<'_> {
-    /// Looks at a row, which may be missing; whether the page ended before it.
+    /// Looks at a row, which may be missing; whether the page ended before it. An outline does not
+    /// tell whether its row has a context, so the caller must.
     pub(super) fn look_for(
         &mut self,
         table: &Table,
-        key: &Bytes,
-        snapshot: &Snapshot,
+        (key, has_context): (&Bytes, bool),
+        at: &Snapshot,
     ) -> Result<bool, StoreError> {
-        match table.tree.get(key, snapshot).map_err(|cause| table.failed(key, cause))? {
-            Some(value) => self.look_at(table, key.clone(), value),
-            None if self.rows_left == 0 => Ok(true),
-            None => {
-                (self.rows_left, self.last) =
-                    (self.rows_left - 1, Some((table.def.id, key.clone())));
-                Ok(false)
-            }
-        }
+        let lists_news = |_: &[u8], it: &Row| it.lists_all_unseen(self.puller.dots());
+        let suffices = (self.sends_additions && !has_context).then_some(&lists_news as _);
+        let found = Outlines { table, at, suffices }.get(key)?;
+        self.look_at(table, key.clone(), found)
     }
 
     /// Looks at all rows of a table in a range; whether the page ended in it.
@@ -250,7 +260,7 @@ impl Pulling<'_> {
                 let seen = self.last.as_ref().map_or(&b""[..], |(_, key)| key);
                 table.failed(seen, cause)
             })?;
-            if self.look_at(table, key, value)? {
+            if self.look_at(table, key, Found::Encoded(Some(value)))? {
                 return Ok(true);
             }
         }
@@ -258,14 +268,22 @@ impl Pulling<'_> {
     }
 
     /// Looks at a row; whether the page ended before it.
-    fn look_at(&mut self, table: &Table, key: Bytes, value: Bytes) -> Result<bool, StoreError> {
+    fn look_at(&mut self, table: &Table, key: Bytes, found: Found) -> Result<bool, StoreError> {
         if self.rows_left == 0 {
             return Ok(true);
         }
         self.rows_left -= 1;
         let id = table.def.id;
-        let size = key.len() + value.len();
-        let row = self.told(table, &key, value)?;
+        let mut size = key.len() + found.size();
+        let mut row = self.told(table, found.decode(table, &key)?);
+        if self.sends_additions
+            && (table.def.options.merge.is_some() || row.summary().is_some())
+            && let Some(additions) = row.additions_for(self.puller)
+        {
+            size =
+                key.len() + additions.extent().bytes + ADDITION_BYTES * additions.entries().len();
+            row = additions;
+        }
         if !row.is_empty() && (self.full || row.is_news_to(self.puller)) {
             if size > self.bytes_left && !self.page.rows.is_empty() {
                 return Ok(true);
@@ -280,15 +298,14 @@ impl Pulling<'_> {
     }
 
     /// A row as a puller is told of it.
-    pub(crate) fn told(&self, table: &Table, key: &Bytes, value: Bytes) -> Result<Row, StoreError> {
-        let mut row = table.decode(key, Some(value))?;
+    pub(crate) fn told(&self, table: &Table, mut row: Row) -> Row {
         // An LWW row has no context that could be missing.
         let is_siblings = table.policy() == ConflictPolicy::Siblings;
         if is_siblings && self.page.standing.kind == VnodeKind::Rebuilding {
             row = proven(row, &self.page.clock);
         }
         row.strip(&self.page.clock);
-        Ok(row)
+        row
     }
 
     /// The stored keys of the vnode, behind where the page before ended.

@@ -176,7 +176,7 @@ impl Pulling<'_> {
                 let (key, value) = stored.map_err(|cause| table.failed(b"", cause))?;
                 self.page.rows_examined += 1;
                 rows_left -= 1;
-                let row = self.told(table, &key, value)?;
+                let row = self.told(table, table.decode(&key, Some(value))?);
                 let goes_on = comparing.come_to(&(table.def.id, key), &row);
                 if !goes_on || rows_left == 0 {
                     return Ok(comparing.same);

@@ -244,8 +244,7 @@ impl Verifier<'_> {
             let Some(first) = expected.peek() else { continue };
             let name = RowKey { keyspace, table, vnode, key: first.row.clone() };
             let place = self.tables.locate(&name)?;
-            if place.table.is_typed()
-                && let Some(outline) = place.table.summaries.outline_at(&place.key, &at)?
+            if let Some(outline) = place.table.summaries.outline_at(&place.key, &at)?
                 && let Some(summary) = outline.summary()
                 && (expected.clone().filter(|it| outline.entry(it.dot).is_none()))
                     .all(|it| summary.writes().contains(it.dot))

@@ -11,6 +11,7 @@ pub(crate) mod hot_keys;
 pub(crate) mod indexes;
 pub(crate) mod masks;
 mod merge_backlog;
+pub(crate) mod outlines;
 pub(crate) mod skip_cleared;
 pub(crate) mod summaries;
 pub(crate) mod table;

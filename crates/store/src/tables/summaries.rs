@@ -14,6 +14,7 @@ use meridian_lsm::{Db, Error, Looked, Recovery, Snapshot, Tree, TreeConfig, Writ
 use meridian_types::varint::{Reader, put_bytes};
 
 use super::table::Table;
+use crate::engine::counters::Count;
 use crate::error::StoreError;
 use crate::format::merge_operators::SummaryMerge;
 
@@ -23,10 +24,15 @@ const TREE_PREFIX: &str = "index-summaries1-";
 /// The most records that one batch clears.
 const CLEARED_TOGETHER: usize = 1_024;
 
+/// A row with so many entries costs clearly more to read than its outline.
+pub(crate) const LONG_ROW: usize = 128;
+
 /// Shared by all definitions of a table, so that a writer with an older one maintains it too.
 #[derive(Default)]
 pub(crate) struct Summaries {
     tree: ArcSwapOption<Tree>,
+    /// How often a row with a long history was decoded.
+    pub(crate) long_reads: Count,
 }
 
 /// Whether a delta adds a value and affects no other entry.

@@ -13,7 +13,7 @@ use meridian_types::{Millis, RingPosition, TableDef, TableSettings, Token, Vnode
 use super::conflicts::TableConflicts;
 use super::indexes::Indexes;
 use super::masks::Cleared;
-use super::summaries::Summaries;
+use super::summaries::{LONG_ROW, Summaries};
 use crate::error::{CorruptRow, StoreError};
 use crate::format::key::{self, StoredKey};
 use crate::format::merge_operators::SharedPolicy;
@@ -81,6 +81,9 @@ impl Table {
 
     fn decode_present(&self, key: &[u8], stored: &Bytes) -> Result<Row, StoreError> {
         let mut row = Row::from_bytes(stored).map_err(self.undecodable(key))?;
+        if row.entries().len() >= LONG_ROW {
+            self.summaries.long_reads.add();
+        }
         if self.policy() == ConflictPolicy::Lww && row.entries().len() > 1 {
             // Written while the table kept siblings.
             let mut winner = Row::default();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_crdt::{DotSet, Entry, Row, VnodeClock};
+use meridian_crdt::{DotSet, Row, VnodeClock};
 use meridian_lsm::{Looked, Seqno, Snapshot, Tree, WriteBatch};
 use meridian_types::{KeyspaceId, Millis, RingPosition, TableId, TableSettings, VnodeId};
 
@@ -20,6 +20,7 @@ use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::format::key::{self, end_behind};
 use crate::tables::Tables;
+use crate::tables::outlines::{Found, Outlines, Suffices};
 use crate::tables::table::Table;
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::{RetiredActors, missing_dots};
@@ -157,6 +158,12 @@ impl VnodeView {
         self.recent.take_if(|rows| rows.len() > PAGE_KEYS);
     }
 
+    /// The rows, or the outlines that suffice. No outline tells which entries are orphans.
+    pub(super) fn outlines<'a>(&'a self, suffices: Suffices<'a>) -> Outlines<'a> {
+        let suffices = suffices.filter(|_| !self.may_have_orphans);
+        Outlines { table: &self.table, at: &self.snapshot, suffices }
+    }
+
     pub(super) fn is_news(&self, listed: &Listed) -> bool {
         overlap(&self.unseen, &listed.dots)
             || self.collected_since.is_some_and(|since| listed.at == UNDATED || listed.at >= since)
@@ -271,8 +278,9 @@ impl ChangeFinder<'_> {
         view: &VnodeView,
         wanted: &ChangesSince<'_>,
     ) -> Result<ChangePage, StoreError> {
-        let (VnodeView { table, snapshot, .. }, clock) = (view, Arc::clone(&view.clock));
-        let mut finder = Finder { table, wanted, snapshot, heads: BTreeSet::new() };
+        let tells = |_: &[u8], it: &Row| it.has_unseen(wanted.seen.dots()).is_some();
+        let (rows, clock) = (view.outlines(Some(&tells)), Arc::clone(&view.clock));
+        let mut finder = Finder { rows, wanted, heads: BTreeSet::new() };
         let Some((from, mut range)) =
             wanted.from.and_then(|it| Some((it, self.watched_range(wanted, it)?)))
         else {
@@ -351,9 +359,8 @@ fn collected(
 
 /// Collects the keys of one page. Its searches return where the next page starts.
 struct Finder<'a> {
-    table: &'a Table,
+    rows: Outlines<'a>,
     wanted: &'a ChangesSince<'a>,
-    snapshot: &'a Snapshot,
     /// The stored keys of their first rows.
     heads: BTreeSet<Bytes>,
 }
@@ -377,9 +384,9 @@ impl Finder<'_> {
     }
 
     fn scan(&mut self, range: Range) -> Result<Option<Bytes>, StoreError> {
-        for (examined, found) in self.table.tree.scan(range, self.snapshot).enumerate() {
-            let (stored, value) = found.map_err(|cause| self.table.failed(b"", cause))?;
-            self.examine(&stored, Some(value))?;
+        for (examined, found) in self.rows.scan(range).enumerate() {
+            let (stored, found) = found?;
+            self.examine(&stored, found)?;
             if examined >= PAGE_ROWS || self.heads.len() >= PAGE_KEYS {
                 return Ok(Some(self.after(&stored)));
             }
@@ -388,17 +395,16 @@ impl Finder<'_> {
     }
 
     fn written_after(&mut self, range: Range, since: Seqno) -> Result<Option<Bytes>, StoreError> {
-        let tree = &self.table.tree;
-        let (mut changed, mut entries) = (tree.changed(range, since, self.snapshot), PAGE_ROWS);
-        let failed = |cause| self.table.failed(b"", cause);
+        let Outlines { table, at, .. } = self.rows;
+        let (mut changed, mut entries) = (table.tree.changed(range, since, at), PAGE_ROWS);
+        let failed = |cause| table.failed(b"", cause);
         loop {
             let stored = match changed.look(&mut entries).map_err(failed)? {
                 Looked::Changed(stored) => stored,
                 Looked::Passed(stored) => return Ok(Some(self.after(&stored))),
                 Looked::End => return Ok(None),
             };
-            let value = tree.get(&stored, self.snapshot).map_err(failed)?;
-            self.examine(&stored, value)?;
+            self.examine(&stored, self.rows.get(&stored)?)?;
             if self.heads.len() >= PAGE_KEYS {
                 return Ok(Some(self.after(&stored)));
             }
@@ -415,21 +421,24 @@ impl Finder<'_> {
         self.found(stored).map_or_else(|| key::successor(stored), |head| end_behind(head))
     }
 
-    fn examine(&mut self, stored: &Bytes, value: Option<Bytes>) -> Result<(), StoreError> {
+    fn examine(&mut self, stored: &Bytes, found: Found) -> Result<(), StoreError> {
         if self.found(stored).is_some() || !self.is_watched(stored)? {
             return Ok(());
         }
         let ChangesSince { seen, initial, .. } = self.wanted;
-        let row = self.table.decode(stored, value)?;
-        let is_listed = |it: &Entry| !seen.contains(it.dot) || *initial && it.value.is_some();
-        if row.entries().iter().any(is_listed) || *initial && is_label(stored) {
+        let row = found.decode(self.rows.table, stored)?;
+        let has_value =
+            || row.entries().iter().any(|it| it.value.is_some()) || row.extent().values > 0;
+        if row.has_unseen(seen.dots()) == Some(true)
+            || *initial && (has_value() || is_label(stored))
+        {
             self.heads.insert(head_of(stored));
         }
         Ok(())
     }
 
     fn key_of(&self, stored: &Bytes) -> Result<Bytes, StoreError> {
-        key::key_of(stored).map_err(self.table.undecodable(stored))
+        key::key_of(stored).map_err(self.rows.table.undecodable(stored))
     }
 
     fn is_watched(&self, stored: &Bytes) -> Result<bool, StoreError> {

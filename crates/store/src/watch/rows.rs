@@ -16,6 +16,7 @@ use super::history::CollectedKeys;
 use super::trims::{NewlyHidden, WatchedTrims};
 use crate::error::StoreError;
 use crate::format::key::{self, successor};
+use crate::tables::outlines::{Outlines, Suffices};
 use crate::tables::table::proven;
 
 /// The approximate size of a row besides its name and values.
@@ -50,18 +51,17 @@ impl VnodeView {
         key: &RingPosition,
         suffices: impl Fn(&Summary) -> bool,
     ) -> Result<Row, StoreError> {
-        let stored = key::encode(key.token, &key.key);
-        let outline = self.table.summaries.outline_at(&stored, &self.snapshot)?;
-        let is_seen = |it: &Summary| it.writes().is_subset(self.seen.dots()) && suffices(it);
-        let outline =
-            outline.filter(|it| !self.may_have_orphans && it.summary().is_some_and(is_seen));
-        outline.map_or_else(|| self.row(key, b""), Ok)
+        let serves = |_: &[u8], it: &Row| {
+            it.lists_all_unseen(self.seen.dots()) && it.summary().is_some_and(&suffices)
+        };
+        let row = self.outlines(Some(&serves)).row(&key::encode(key.token, &key.key))?;
+        Ok(proven(row, &self.clock))
     }
 
     /// Whether a row has an entry that was written since the clock.
     #[must_use]
     pub fn is_written(&self, row: &Row) -> bool {
-        row.entries().iter().any(|entry| !self.seen.contains(entry.dot))
+        row.has_unseen(self.seen.dots()) != Some(false)
     }
 
     fn trims(&self, key: &RingPosition) -> Result<WatchedTrims, StoreError> {
@@ -86,10 +86,31 @@ impl VnodeView {
         all: bool,
         max_bytes: usize,
     ) -> Result<ViewedRows, StoreError> {
+        self.rows_or_outlines(key, subkeys, (all, max_bytes), None)
+    }
+
+    /// As [`Self::rows`], with each outline that `suffices` for the row of its subkey.
+    ///
+    /// # Errors
+    /// A row cannot be read.
+    #[doc(hidden)]
+    pub fn rows_or_outlines(
+        &self,
+        key: &RingPosition,
+        subkeys: &Range<Bytes>,
+        (all, max_bytes): (bool, usize),
+        suffices: Suffices<'_>,
+    ) -> Result<ViewedRows, StoreError> {
         let head = Self::position(key);
-        let range = stored_range(&head, subkeys);
+        let (range, skipped) = (stored_range(&head, subkeys), head.len());
+        let serves = suffices.map(|suffices| {
+            move |stored: &[u8], it: &Row| {
+                it.has_unseen(self.seen.dots()).is_some() && suffices(&stored[skipped..], it)
+            }
+        });
         let mut page = Page {
             view: self,
+            source: self.outlines(serves.as_ref().map(|it| it as _)),
             trims: self.trims(key)?,
             head,
             range: range.clone(),
@@ -117,6 +138,7 @@ fn stored_range(head: &[u8], subkeys: &Range<Bytes>) -> Range<Bytes> {
 
 struct Page<'a> {
     view: &'a VnodeView,
+    source: Outlines<'a>,
     trims: WatchedTrims,
     head: Bytes,
     /// The stored keys that the page covers. A search that reaches its limits lowers the end.
@@ -134,7 +156,7 @@ impl Page<'_> {
         match (&self.view.recent, self.view.written_after) {
             (Some(recent), _) if is_searched => self.look_up_each(recent, true),
             (None, Some(since)) if is_searched => self.add_written_after(since),
-            _ => self.scan(self.range.clone(), &NewlyHidden::default()),
+            _ => self.scan(self.source, self.range.clone(), &NewlyHidden::default()),
         }
     }
 
@@ -188,7 +210,7 @@ impl Page<'_> {
             let range =
                 range.start.max(self.range.start.clone())..range.end.min(self.range.end.clone());
             if !range.is_empty() {
-                self.scan(range, &hidden)?;
+                self.scan(self.view.outlines(None), range, &hidden)?;
             }
         }
         Ok(())
@@ -215,14 +237,18 @@ impl Page<'_> {
         Ok(())
     }
 
-    fn scan(&mut self, range: Range<Bytes>, hidden: &NewlyHidden) -> Result<(), StoreError> {
-        let VnodeView { table, snapshot, .. } = self.view;
-        for found in table.tree.scan((Included(range.start), Excluded(range.end)), snapshot) {
-            let (stored, value) = found.map_err(|it| table.failed(&self.head, it))?;
+    fn scan(
+        &mut self,
+        source: Outlines<'_>,
+        range: Range<Bytes>,
+        hidden: &NewlyHidden,
+    ) -> Result<(), StoreError> {
+        for found in source.scan((Included(range.start), Excluded(range.end))) {
+            let (stored, found) = found?;
             if !self.has_room_for(&stored) {
                 break;
             }
-            let row = table.decode(&stored, Some(value))?;
+            let row = found.decode(source.table, &stored)?;
             let is_hidden = hidden.changes(&row);
             self.add(stored, row, is_hidden);
         }
@@ -240,7 +266,7 @@ impl Page<'_> {
     }
 
     fn look_up(&mut self, stored: &Bytes, is_changed: bool) -> Result<(), StoreError> {
-        let row = self.view.table.row_at(stored, &self.view.snapshot)?;
+        let row = self.source.row(stored)?;
         self.add(stored.clone(), row, is_changed);
         Ok(())
     }
@@ -256,8 +282,9 @@ impl Page<'_> {
     fn insert(&mut self, stored: Bytes, row: Row, is_changed: bool) {
         if is_changed || self.all {
             let size = |it: &Entry| it.value.as_ref().map_or(0, Bytes::len);
+            let merged = row.summary().map_or(0, Summary::merged_bytes);
             self.spent.1 +=
-                ROW_BYTES + stored.len() + row.entries().iter().map(size).sum::<usize>();
+                ROW_BYTES + stored.len() + merged + row.entries().iter().map(size).sum::<usize>();
             let subkey = stored.slice(self.head.len()..);
             self.rows.insert(stored, ViewedRow { subkey, row, is_changed });
         }

@@ -1,6 +1,7 @@
 //! Pull sessions.
 
 use bytes::Bytes;
+use meridian_crdt::Row;
 use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, RepairReply,
     RepairRequest,
@@ -400,7 +401,8 @@ impl TryFrom<v1::PulledPages> for PulledPages {
 
 impl From<&PulledRow> for v1::PulledRow {
     fn from(row: &PulledRow) -> Self {
-        Self { table: row.table.0, key: row.key.clone(), row: row.row.to_bytes().into() }
+        let (key, is_partial) = (row.key.clone(), row.row.summary().is_some());
+        Self { table: row.table.0, key, row: row.row.to_bytes().into(), is_partial }
     }
 }
 
@@ -422,6 +424,7 @@ fn encode_rows(rows: &[PulledRow]) -> Vec<v1::PulledRow> {
             table: it.table.0,
             key: it.key.clone(),
             row: buffer.slice(at),
+            is_partial: it.row.summary().is_some(),
         })
         .collect()
 }
@@ -435,7 +438,7 @@ fn checksum(page: &v1::PulledPage) -> u64 {
     let head = xxh3_64_with_seed(&next, xxh3_64_with_seed(&page.clock, 0));
     page.rows.iter().fold(head, |sum, row| {
         let name = xxh3_64_with_seed(&row.key, sum ^ u64::from(row.table));
-        name ^ xxh3_64_with_seed(&row.row, 0)
+        name ^ xxh3_64_with_seed(&row.row, row.is_partial.into())
     })
 }
 
@@ -471,7 +474,11 @@ impl TryFrom<v1::PulledPage> for PullPage {
         }
         let mut rows = Vec::with_capacity(page.rows.len());
         for one in page.rows {
-            rows.push(PulledRow { table: TableId(one.table), key: one.key, row: row(&one.row)? });
+            let mut row = row(&one.row)?;
+            if one.is_partial {
+                row = Row::of_some_additions(row.entries().iter().cloned());
+            }
+            rows.push(PulledRow { table: TableId(one.table), key: one.key, row });
         }
         let closings: Result<_, WireFault> =
             page.closings.into_iter().map(TryInto::try_into).collect();

@@ -94,7 +94,7 @@ impl TryFrom<v1::PutBackRow> for RepairRequest {
     type Error = WireFault;
 
     fn try_from(back: v1::PutBackRow) -> Result<Self, WireFault> {
-        let v1::PulledRow { table, key, row: whole } =
+        let v1::PulledRow { table, key, row: whole, .. } =
             back.row.ok_or(WireFault::Missing("row to restore"))?;
         Ok(Self::PutBack {
             keyspace: KeyspaceId(back.keyspace),

@@ -147,6 +147,20 @@ impl Bench {
         Ok(())
     }
 
+    async fn long_history(&self) -> Result<()> {
+        let (client, table) =
+            (&self.client, self.create("app.tags", "merge:max", "write_through")?);
+        table.put("k", "0").await?;
+        cached(client, &table, "k", &["0"]).await?;
+        for number in 1..=200 {
+            table.put("k", number.to_string()).await?;
+        }
+        for _ in 0..3 {
+            assert_eq!(read(client, &table, "k").await, (vec!["200".to_owned()], false));
+        }
+        Ok(())
+    }
+
     async fn reports_and_refusals(&self) -> Result<()> {
         until(&self.client, "the size is known", |it| it.levels[3].size_bytes > 0).await?;
         let hits = &self.rest("GET /v1/cache", "")?.1["levels"][3]["hits"];
@@ -182,6 +196,7 @@ async fn check(backend: Backend) -> Result<()> {
     bench.write_through().await?;
     bench.write_behind().await?;
     bench.cache_aside().await?;
+    bench.long_history().await?;
     bench.reports_and_refusals().await
 }
 

@@ -137,17 +137,18 @@ impl ReadCoordinator {
         self.start_get(call, (table, row), &plan, with_context, seen, (!table.is_typed(), function))
     }
 
-    /// Reads a row with its context for Paxos, whose caller may itself hold the key.
+    /// Reads a row or an outline with its context for Paxos, whose caller may itself hold the key.
     pub(crate) fn get_past_holds(
         self: &Arc<Self>,
         call: &CallContext,
         table: &TableRef,
         key: Bytes,
         level: ConsistencyLevel,
+        function: Option<u64>,
     ) -> Result<Waiting<GetAnswer>, RequestError> {
         let row = self.store.row_key(&table.def, key);
         let plan = self.plan_read(table, row.vnode, level)?;
-        self.start_get(call, (table, row), &plan, true, None, (false, None))
+        self.start_get(call, (table, row), &plan, true, None, (false, function))
     }
 
     /// Reads one row from the replicas of a plan.

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use futures::stream;
 use futures::stream::{StreamExt, TryStreamExt};
+use meridian_coordinator::page::PageItem;
 use meridian_crdt::Row;
-use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::items::{Position, merge_id};
 use meridian_crdt::typed::{Hiding, Kind};
 use meridian_service::{Effect, KeyPart, ReadKey, RequestError, ScanRow};
 use meridian_types::{RingPosition, RowName};
@@ -55,22 +56,13 @@ impl Progress<'_> {
         self.prefix = in_names(&self.prefix);
         let Self { scans, table, scan, session, .. } = *self;
         let (mut current, mut hiding, mut dead) = (Bytes::new(), Hiding::default(), 0);
-        let mut shows_item = |key: &Bytes, subkey: &[u8], row: &Row| {
-            if current != key {
-                (current, hiding) = (key.clone(), Hiding::default());
-            }
-            let visible = hiding.item(subkey, row, scans.env.wall());
-            visible.map(|it| !it.is_empty()).map_err(|cause| RequestError::Storage {
-                why: format!("cannot decode a row of {key:?}: {cause}"),
-                effect: Effect::NotApplied,
-            })
-        };
         if let Some(after) = &self.at
             && let Some((key, _)) = RowName::split(&after.key)
         {
             let (name, call) = (RowName::join(&key, &Position::Deleted.encoded()), self.left());
             let read = scans.row_reader.read(&call, table, name, scan.consistency, false, session);
-            shows_item(&key, &Position::Deleted.encoded(), &read.await?.row)?;
+            self.shows_item(&mut hiding, (&key, &Position::Deleted.encoded()), &read.await?.row)?;
+            current = key;
         }
         while let Some(after) = self.next_start() {
             let wanted = (scan.limit - self.rows.len() + dead).clamp(ITEM_ROWS.0, ITEM_ROWS.1);
@@ -80,8 +72,24 @@ impl Progress<'_> {
                 if self.rows.last().is_some_and(|last| last.key == key) {
                     continue;
                 }
-                let (_, row) = self.row_of(&self.left(), item).await?;
-                let is_live = shows_item(&key, &subkey, &row)?;
+                if current != key {
+                    (current, hiding) = (key.clone(), Hiding::default());
+                }
+                let row = match (self.function, &item, Position::of_encoded(&subkey)) {
+                    (Some(function), PageItem::Differs(_), Some(Position::Item(_, sort_key))) => {
+                        let id = Some(merge_id(function, &hiding.hidden_at(sort_key)));
+                        let (name, how) = ((&**table, &at.key), (scan.consistency, false));
+                        scans
+                            .row_reader
+                            .read_summarised(self.budget, name, how, session, id)
+                            .await?
+                            .row
+                    }
+                    _ => self.row_of(&self.left(), item).await?.1,
+                };
+                // An outline comes only with the merge of its live values.
+                let is_live = row.summary().is_some()
+                    || self.shows_item(&mut hiding, (&key, &subkey), &row)?;
                 dead = if is_live { 0 } else { dead + 1 };
                 if is_live {
                     self.bytes += key.len();
@@ -100,6 +108,20 @@ impl Progress<'_> {
             }
         }
         self.shorten().await
+    }
+
+    /// Goes to a row of a partition, and returns whether it shows an item.
+    fn shows_item(
+        &self,
+        hiding: &mut Hiding,
+        (key, subkey): (&Bytes, &[u8]),
+        row: &Row,
+    ) -> Result<bool, RequestError> {
+        let visible = hiding.item(subkey, row, self.scans.env.wall());
+        visible.map(|it| !it.is_empty()).map_err(|cause| RequestError::Storage {
+            why: format!("cannot decode a row of {key:?}: {cause}"),
+            effect: Effect::NotApplied,
+        })
     }
 
     /// Reads a key and, for a string, its value. Returns `None` if the key does not exist.

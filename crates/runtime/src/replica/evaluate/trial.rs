@@ -70,7 +70,8 @@ impl Evaluator {
     pub(crate) fn try_out(&self, table: &TableRef, trial: &Transaction) -> Option<ProbeReply> {
         let (key, now) = (trial.keys.first()?, self.env.wall());
         if !table.is_typed() {
-            let read = self.store.read(&self.store.row_key(&table.def, key.clone())).ok()?;
+            let name = self.store.row_key(&table.def, key.clone());
+            let read = self.store.read_outline(&name, &|it| it.newest(now).is_some()).ok()?.version;
             let entries = LiveEntry::of(key, &read.row, now).collect();
             return Some(ProbeReply { clock: read.clock, entries, promise: None });
         }

@@ -48,7 +48,11 @@ pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRo
         return wanted_items((id, policy), transaction);
     }
     let deletes = may_delete(transaction);
-    let mut rows: WantedRows = keys_of(transaction).map(|it| start_of(id, it, deletes)).collect();
+    let is_addition = |command: &KeyCommand| matches!(command, KeyCommand::Value(it) if it.context.is_none() && it.value().is_some());
+    let only_adds = table.def.options.merge.is_some()
+        && matches!(&transaction.program, Program::Keys(commands) if commands.iter().all(is_addition));
+    let start = |key| start_of(id, key, deletes).or_outline(only_adds);
+    let mut rows: WantedRows = keys_of(transaction).map(start).collect();
     if let (Program::Keys(commands), true) = (&transaction.program, table.is_typed()) {
         add_elements(&mut rows, id, commands);
     }

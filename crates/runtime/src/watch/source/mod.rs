@@ -16,7 +16,7 @@ use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
 use prost::Message;
 
-use self::vnode::Unfinished;
+use self::vnode::{Unfinished, Unmerged};
 use super::Pools;
 use super::items::ChangedItems;
 use super::key_rows::KeyRows;
@@ -164,27 +164,27 @@ impl WatchSource {
         let check_merge = || if keys_only { Ok(()) } else { self.check_merge(&table, expected) };
         check_merge()?;
         let confirmed = self.confirm(&table, &watch, &fetch.vnodes).await;
-        let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
-        let function = self.row_reader.outline_function(&table).filter(|_| !table.is_typed());
-        let read =
-            move |this: &Arc<Self>| this.read_vnodes((&of, function), &watch, &fetch, &confirmed);
-        let read = self.off_thread(read).await;
-        drop(permit);
-        let read = read.map_err(|_aborted| RequestError::Stopping)?;
-        // A crash of this process must not expire a cursor.
-        self.replica.committed(&self.store.latest()).await.map_err(failed)?;
-        let mut vnodes = Vec::with_capacity(read.len());
-        for (mut answer, changes) in read {
-            for mut change in changes {
-                if let (Changed::Key(change), Some(function)) = (&mut change, function) {
-                    self.merge_outline((&table, function), change).await?;
-                }
-                answer.changes.push(self.encode(&table, change).await);
+        let asked = Arc::new((watch, fetch, confirmed));
+        let mut function = self.row_reader.outline_function(&table);
+        loop {
+            let (permit, of, asked) =
+                (self.reading.acquire().await, Arc::clone(&table), Arc::clone(&asked));
+            let read = move |this: &Arc<Self>| {
+                this.read_vnodes((&of, function), &asked.0, &asked.1, &asked.2)
+            };
+            let read = self.off_thread(read).await;
+            drop(permit);
+            let read = read.map_err(|_aborted| RequestError::Stopping)?;
+            // A crash of this process must not expire a cursor.
+            self.replica.committed(&self.store.latest()).await.map_err(failed)?;
+            let answers = self.merged((&table, function), read).await;
+            check_merge()?;
+            if let Some(vnodes) = answers {
+                return Ok(v1::WatchFetched { vnodes, started_ms: self.starts.current() });
             }
-            vnodes.push(answer);
+            // With whole rows, the fault and the fallback are those of a get.
+            function = None;
         }
-        check_merge()?;
-        Ok(v1::WatchFetched { vnodes, started_ms: self.starts.current() })
     }
 
     async fn key_rows(
@@ -213,24 +213,30 @@ impl WatchSource {
         page.map_err(|error| self.row_error(error))
     }
 
-    /// Merges values that may be from an outline. If that fails, the key is read whole, so that the
-    /// fault and the fallback are those of a get.
-    async fn merge_outline(
-        self: &Arc<Self>,
-        (table, function): (&Arc<TableRef>, u64),
-        KeyChange { key, state, .. }: &mut KeyChange,
-    ) -> Result<(), RequestError> {
-        let WatchedState::Plain(values) = state else { return Ok(()) };
-        if let Some(merged) =
-            self.row_reader.merge_outline((table, key), function, (values, None)).await
-        {
-            *values = vec![merged];
-            return Ok(());
+    /// Adds the merged changes to their answers. `None` if values from an outline cannot be merged.
+    async fn merged(
+        &self,
+        (table, function): (&TableRef, Option<u64>),
+        read: Vec<Unmerged>,
+    ) -> Option<Vec<v1::watch_fetched::Vnode>> {
+        let (rows, mut answers) = (&self.row_reader, Vec::with_capacity(read.len()));
+        for (mut answer, changes) in read {
+            for mut change in changes {
+                match (&mut change, function) {
+                    (Changed::Items(items), _) => items.merge_outlines(table, rows).await?,
+                    (
+                        Changed::Key(KeyChange { key, state: WatchedState::Plain(values), .. }),
+                        Some(id),
+                    ) => {
+                        *values = vec![rows.merge_outline((table, key), id, (values, None)).await?];
+                    }
+                    _ => {}
+                }
+                answer.changes.push(self.encode(table, change).await);
+            }
+            answers.push(answer);
         }
-        let (table, key) = (Arc::clone(table), key.clone());
-        let read = self.off_thread(move |this| this.read_plain((&table, None), &key, false)).await;
-        *state = read.map_err(|_aborted| RequestError::Stopping)??.0;
-        self.replica.committed(&self.store.latest()).await.map_err(failed)
+        Some(answers)
     }
 
     /// Merges the siblings of a change, and encodes it.

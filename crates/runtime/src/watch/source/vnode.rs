@@ -29,13 +29,13 @@ use crate::watch::deltas::{Deltas, ItemDeltas};
 use crate::watch::entries::Entries;
 use crate::watch::events::{Events, Summary};
 use crate::watch::expiry::{ELEMENTS, PartialExpiry, earlier};
-use crate::watch::items::Items;
+use crate::watch::items::{Items, Summarised};
 
 /// A response ends with the vnode that brings its reading time to this.
 const RESPONSE_MS: u64 = 100;
 
 /// The answer for one vnode, with siblings that are not merged yet.
-type Unmerged = (Answer, Vec<Changed>);
+pub(super) type Unmerged = (Answer, Vec<Changed>);
 
 /// What a fetch wants of each listed key.
 struct Query<'a> {
@@ -402,7 +402,24 @@ impl WatchSource {
             };
             let deltas = query.deltas.clone().map(of_partition).transpose()?;
             let is_merged = table.def.options.merge.is_some();
-            let items = Items { hiding, now, expiries, is_merged, initial, expired_since, deltas };
+            // A rescan compares the present with an earlier time, which no summary serves.
+            let summarised =
+                query.function.filter(|_| expired_since.is_none()).map(|function| Summarised {
+                    function,
+                    table: Arc::clone(&table.def),
+                    store: self.store.clone(),
+                    replica: Arc::clone(&self.replica),
+                });
+            let items = Items {
+                hiding,
+                now,
+                expiries,
+                is_merged,
+                initial,
+                expired_since,
+                deltas,
+                summarised,
+            };
             return Ok(Some(Delivery::new(key, Rows::Items(items))));
         }
         let Some(entries) = Entries::open(view, &key, initial, now)? else { return Ok(None) };
@@ -499,7 +516,7 @@ impl WatchSource {
 
     /// Reads a plain key from this replica, which has every write that the page's clock names. Also
     /// returns when a part of it expires next.
-    pub(super) fn read_plain(
+    fn read_plain(
         &self,
         (table, function): (&TableRef, Option<u64>),
         key: &Bytes,

@@ -139,7 +139,17 @@ impl Folder {
         let Ok(extent) = self.replica.read_to_measure(name).await.map(|row| row.extent()) else {
             return false;
         };
-        Arc::clone(self).note_siblings(table, &name.key, extent);
+        self.is_far_from_full(table, &name.key, extent)
+    }
+
+    /// As [`Self::has_room`], for a row that has been measured.
+    pub(super) fn is_far_from_full(
+        self: &Arc<Self>,
+        table: &TableRef,
+        key: &[u8],
+        extent: Extent,
+    ) -> bool {
+        Arc::clone(self).note_siblings(table, key, extent);
         !self.history_soon(table).may_be_full(extent)
     }
 

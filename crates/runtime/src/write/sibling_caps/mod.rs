@@ -16,9 +16,10 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, murmur3};
 use super::folding::Folder;
 use crate::cluster::TableRef;
 use crate::command::{KEYS_AT_ONCE, RowEdit, ValueCommand};
-use crate::coordinate::ReadCoordinator;
 use crate::env::Env;
 use crate::hints::Hints;
+use crate::load::Budget;
+use crate::read::RowReader;
 use crate::replica::{Edit, Siblings};
 use tracker::SiblingTracker;
 
@@ -57,7 +58,7 @@ pub(crate) struct SiblingCaps {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
     pub(crate) hints: Arc<Hints>,
-    pub(crate) read_coordinator: Arc<ReadCoordinator>,
+    pub(crate) row_reader: Arc<RowReader>,
     pub(crate) folder: Arc<Folder>,
     pub(crate) tracker: SiblingTracker,
 }
@@ -118,10 +119,8 @@ impl SiblingCaps {
         for (table, write) in tables.iter().zip(writes) {
             if self.needs_cap_check(table, &write.row.key, write.value.as_ref()) {
                 reads.push(async move {
-                    let (key, level) = (write.row.key.clone(), ConsistencyLevel::One);
-                    let read =
-                        self.read_coordinator.get_row(call, table, key, level, false, None).ok()?;
-                    Some((table, write, read.answer().await.ok()?.row))
+                    let row = self.crowded_row(call, table, &write.row.key).await?;
+                    Some((table, write, row))
                 });
             }
         }
@@ -134,6 +133,22 @@ impl SiblingCaps {
             write.context = self.fit(table, &write.row.key, row, new).await?;
         }
         Ok(())
+    }
+
+    /// Reads a row at ONE. `None` if that fails, or if its outline shows that it has room.
+    async fn crowded_row(&self, call: &CallContext, table: &TableRef, key: &Bytes) -> Option<Row> {
+        let (budget, how) = (Budget::new(call, self.env.now()), (ConsistencyLevel::One, false));
+        let read =
+            |function| self.row_reader.read_summarised(&budget, (table, key), how, None, function);
+        let row = read(self.row_reader.outline_function(table)).await.ok()?.row;
+        if row.summary().is_none() {
+            return Some(row);
+        }
+        if self.folder.is_far_from_full(table, key, row.extent()) {
+            self.tracker.looked(key_hash(table, key), false);
+            return None;
+        }
+        Some(read(None).await.ok()?.row)
     }
 
     /// Counts an ANY write that found no replica. Its row cannot be read, so the caps apply to

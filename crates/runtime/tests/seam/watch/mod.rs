@@ -12,6 +12,8 @@ use meridian_service::{
 use meridian_topology::plan::{Edit, Knowledge};
 use meridian_types::ConflictPolicy;
 use meridian_types::ConsistencyLevel::{All, LocalQuorum};
+use meridian_wire::client::DataOperation;
+use meridian_wire::v1::ReadItemsRequest;
 
 use super::*;
 
@@ -39,9 +41,14 @@ fn values(values: &[ReadValue]) -> Vec<String> {
     sorted(values.iter().map(|read| text(&read.value)))
 }
 
+/// The members of a set, or the values of a partition's items.
 fn members(page: &KeyOutcome) -> Vec<String> {
-    sorted(page.elements.iter().map(|it| match &it.element {
-        Element::Member(member) => text(member),
+    sorted(page.elements.iter().flat_map(|it| match &it.element {
+        Element::Member(member) => vec![text(member)],
+        Element::Value(page) => {
+            let items = ReadItemsRequest::decode_response(page.clone()).unwrap().items;
+            items.iter().flat_map(|it| &it.values).map(|it| text(&it.value)).collect()
+        }
         other => panic!("unexpected {other:?}"),
     }))
 }
@@ -219,8 +226,12 @@ impl Mirror {
                 };
             }
             WatchEvent::Delta(change) => {
-                let WatchedState::Plain(added) = change.state else { panic!("{change:?}") };
-                self.contents.entry(text(&change.key)).or_default().extend(values(&added));
+                let added = match &change.state {
+                    WatchedState::Plain(added) => values(added),
+                    WatchedState::Typed(page) => members(page),
+                    WatchedState::Deleted => panic!("{change:?}"),
+                };
+                self.contents.entry(text(&change.key)).or_default().extend(added);
             }
             WatchEvent::Checkpoint(checkpoint) => {
                 self.watch.cursor = Some(checkpoint.cursor);

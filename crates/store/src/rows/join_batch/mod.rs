@@ -3,7 +3,7 @@
 pub(crate) mod loss;
 
 use meridian_crdt::typed::{is_tombstone, may_lose_boundary};
-use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Entry, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
 
@@ -19,6 +19,7 @@ use crate::vnode::gc_state::passes;
 use crate::vnode::locks::Vnodes;
 use crate::watch::history::{CollectedKeys, UNDATED};
 use crate::write::ChangeSource;
+use crate::write::group::StagedGroup;
 use crate::write::guard::{Group, NewClock, VnodeGuard, refuse_behind_pull};
 
 /// Rows that are joined together at most: writers of the vnode wait for as long.
@@ -149,6 +150,24 @@ impl<'a> JoinBatch<'a> {
         })
     }
 
+    /// Stores additions as the writes themselves are stored, without reading their row. Returns
+    /// whether one was new.
+    pub(super) fn add(&mut self, place: &Place, additions: &[Entry]) -> Result<bool, StoreError> {
+        self.make_room(place.token.slot())?;
+        self.slot = Some(place.token.slot());
+        let (mut group, mut bounds) = (StagedGroup::default(), HlcBounds::default());
+        for entry in additions.iter().filter(|it| !self.clock.contains(it.dot)) {
+            refuse_behind_pull(&self.vnode, place, entry.dot, self.by)?;
+            bounds = bounds.max(self.joiner.minter.hlc().follow(entry.stamp));
+            let delta = Delta { entry: entry.clone(), context: Context::default() };
+            group.add(place.clone(), delta, None);
+        }
+        let is_news = !group.dots().is_empty();
+        self.joiner.retired.refuse_fenced(&self.vnode, group.dots())?;
+        group.store(&mut self.vnode, bounds)?;
+        self.look().map(|()| is_news)
+    }
+
     /// Joins what another replica has of a row. `theirs` is all that it covers.
     pub(super) fn join_version(
         &mut self,
@@ -157,6 +176,7 @@ impl<'a> JoinBatch<'a> {
         theirs: &Context,
         source: Source<'_>,
     ) -> Result<Joined, StoreError> {
+        debug_assert!(other.summary().is_none(), "an outline would remove what it leaves out");
         self.join(place, other, source, |policy, row, clock| match policy {
             ConflictPolicy::Siblings | ConflictPolicy::Typed => {
                 row.join_answer(policy, clock, other, theirs);

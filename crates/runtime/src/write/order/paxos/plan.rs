@@ -91,7 +91,7 @@ impl Plan {
             Update::Put { .. } | Update::Delete => Vec::new(),
             Update::Renew(expires) => {
                 self.state.values.iter_mut().for_each(|value| value.expires = expires);
-                self.state.dots.clear();
+                (self.state.dots, self.state.outline_version) = (Vec::new(), None);
                 self.changed = self.changed.max(Changed::Expiry);
                 return;
             }

@@ -243,7 +243,7 @@ impl SerialOps {
         target: &Target,
         batch: &mut Batch,
     ) -> Result<(), RequestError> {
-        let Some((snapshot, Some(last))) = self.read_at_rest(context, target).await? else {
+        let Some((snapshot, Some(last))) = self.read_at_rest(context, target, None).await? else {
             return Ok(());
         };
         if !batch.may_repeat(&last, snapshot.now)

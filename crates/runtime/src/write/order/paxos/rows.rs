@@ -14,7 +14,7 @@ use meridian_types::{BatchId, Epoch, KeyspaceId, Millis, RowKey, VnodeId};
 use tokio::sync::oneshot;
 
 use super::SerialOps;
-use super::state::State;
+use super::state::{State, outline_version};
 use super::target::Target;
 use crate::load::Budget;
 use crate::paxos::{Bid, DecidedWrite};
@@ -57,28 +57,40 @@ impl SerialOps {
         context: &CallContext,
         target: &Target,
     ) -> Result<Snapshot, RequestError> {
+        self.snapshot_for(context, target, None).await
+    }
+
+    /// With the version of the table's lattice, the row may be an outline. That serves only a read.
+    pub(super) async fn snapshot_for(
+        self: &Arc<Self>,
+        context: &CallContext,
+        target: &Target,
+        function: Option<u64>,
+    ) -> Result<Snapshot, RequestError> {
         if target.table.is_typed() {
             return Box::pin(self.typed_snapshot(context, target)).await;
         }
-        let (key, level) = (target.name().clone(), target.quorum());
-        let read = self.read_coordinator.get_past_holds(context, &target.table, key, level)?;
-        let done = read.answer().await?;
+        let (table, key, budget) =
+            (&*target.table, target.name(), &Budget::new(context, self.env.now()));
+        let read = |function| async move {
+            let (reads, left) = (&self.read_coordinator, budget.left(self.env.now()));
+            reads
+                .get_past_holds(&left, table, key.clone(), target.quorum(), function)?
+                .answer()
+                .await
+        };
+        let done = self.row_reader.outline_or_row(budget, (table, key), function, read).await?;
         let (row, context) = (done.row, done.reader.unwrap_or_default());
+        let (merges, now) = (table.def.options.merge.is_some(), self.env.wall());
         let state = State {
             values: self.resolver.visible_values(&row),
-            merges: target.table.def.options.merge.is_some(),
+            merges,
             is_collection: false,
             stamp: row.entries().iter().map(|entry| entry.stamp).max().unwrap_or_default(),
             dots: row.entries().iter().map(|entry| entry.dot).collect(),
+            outline_version: merges.then(|| outline_version(&row, now)),
         };
-        Ok(Snapshot {
-            state,
-            now: self.env.wall(),
-            row,
-            covered: context.clone(),
-            context,
-            after_claim: None,
-        })
+        Ok(Snapshot { state, now, row, covered: context.clone(), context, after_claim: None })
     }
 
     /// Whether this replica knows of a write to the key that a reader had not seen. It finds them as
@@ -119,6 +131,7 @@ impl SerialOps {
         snapshot: &Snapshot,
         update: Update,
     ) -> Result<Deltas, RequestError> {
+        debug_assert!(snapshot.row.summary().is_none(), "an outline serves only a read");
         self.check_replica(target)?;
         if target.table.is_typed() {
             return self.stage_typed(target, update);

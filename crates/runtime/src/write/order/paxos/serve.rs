@@ -44,7 +44,9 @@ impl SerialOps {
         if command.action.writes() || !can_read || forwarded == Forwarded::Yes {
             return Ok(None);
         }
-        let answer = match self.read_at_rest(&budget.left(self.env.now()), target).await? {
+        let (left, function) =
+            (budget.left(self.env.now()), self.row_reader.outline_function(&target.table));
+        let answer = match self.read_at_rest(&left, target, function).await? {
             Some((snapshot, Some(_))) => Answer::Read(Arc::new(snapshot)),
             Some((_, None)) => Answer::Separate,
             None => return Ok(None),
@@ -98,7 +100,7 @@ impl SerialOps {
             let id = transaction.write_id.take().unwrap_or_else(|| self.env.fresh_write_id());
             let submitted = submission.map(|it| Submitted(it, self.env.wall()));
             Work::Items(Box::new(ItemsWrite { id, transaction, submitted }))
-        } else if self.read_at_rest(&left(), target).await?.is_none() {
+        } else if self.read_at_rest(&left(), target, None).await?.is_none() {
             Work::Read
         } else {
             return Ok(programs::replying(Bytes::new()));
@@ -116,14 +118,15 @@ impl SerialOps {
     }
 
     /// Reads the rows and, unless the value is separate, the last decision without a ballot. `None`
-    /// means that a write is in flight, so a round is needed.
+    /// means that a write is in flight, so a round is needed. `function` is as in [`Self::snapshot_for`].
     pub(super) async fn read_at_rest(
         self: &Arc<Self>,
         context: &CallContext,
         target: &Target,
+        function: Option<u64>,
     ) -> Result<Option<(Snapshot, Option<DecidedWrite>)>, RequestError> {
         let register = async { Ok(self.proposer.read_at_rest(context, &target.key).await) };
-        let both = try_join(register, self.snapshot(context, target)).await;
+        let both = try_join(register, self.snapshot_for(context, target, function)).await;
         let (register, mut snapshot) = match both {
             Ok(both) => both,
             Err(error @ RequestError::Timeout { .. }) => return Err(target.relabel(error, false)),
@@ -134,7 +137,7 @@ impl SerialOps {
         let last = DecidedWrite::of(value.as_ref(), revision).map_err(super::round::corrupt)?;
         if let Some(claim) =
             last.as_ref().and_then(|it| it.claim.as_ref()).filter(|it| it.has_ended)
-            && let Ok(again) = Box::pin(self.snapshot(context, target)).await
+            && let Ok(again) = Box::pin(self.snapshot_for(context, target, function)).await
         {
             snapshot = Snapshot { after_claim: Some(claim.batch), ..again };
         }
@@ -158,16 +161,16 @@ impl SerialOps {
         }
     }
 
-    fn seal(&self, target: &Target, state: &State, context: &Context) -> Bytes {
+    fn seal(&self, target: &Target, (state, version): (&State, u64), context: &Context) -> Bytes {
         let scope = TokenScope { table: target.table.def.id, key: target.name() };
         // Only the check of an absent typed key uses the dots.
         let is_unused = target.table.is_typed() && state.exists();
         let context = if is_unused { &Context::default() } else { context };
         let token = ContextToken::seal(self.resolver.token_key(), scope, context);
-        token.with_version(state.version()).into_bytes().into()
+        token.with_version(version).into_bytes().into()
     }
 
-    /// `None` means that a separate value has just moved to the rows.
+    /// `None` means that a separate value has just moved to the rows, or that an outline did not do.
     async fn reply(
         self: &Arc<Self>,
         budget: &Budget,
@@ -175,8 +178,9 @@ impl SerialOps {
         command: &ValueCommand,
         answer: Answer,
     ) -> Result<Option<ValueReply>, RequestError> {
-        let seal = |state: &State, context: &Context| {
-            command.with_context.then(|| self.seal(target, state, context))
+        let seal = |state: &State, version: Option<u64>, context: &Context| {
+            let version = || version.unwrap_or_else(|| state.version());
+            command.with_context.then(|| self.seal(target, (state, version()), context))
         };
         let (Step { applied, existed, after }, context) = match answer {
             Answer::Separate => return self.serve_separate(budget, target, command).await,
@@ -184,10 +188,16 @@ impl SerialOps {
                 return Err(Mistyped::OtherKind.into());
             }
             Answer::Read(snapshot) => {
-                let Snapshot { state, context, .. } = &*snapshot;
+                let Snapshot { state, row, context, .. } = &*snapshot;
+                if row.summary().is_some() {
+                    let merged =
+                        self.row_reader.merge_summarised(&target.table, target.name(), row).await;
+                    let token = seal(state, state.outline_version, context);
+                    return Ok(merged.map(|value| ValueReply::read(vec![value], token)));
+                }
                 let (table, stored) = (&target.table, state.values.clone());
                 let values = self.row_reader.merge_values(table, target.name(), stored).await?;
-                return Ok(Some(ValueReply::read(values, seal(state, context))));
+                return Ok(Some(ValueReply::read(values, seal(state, None, context))));
             }
             Answer::Items(_) => return Err(unexpected_reply()),
             Answer::Written(step, context) => (step, context),
@@ -209,7 +219,7 @@ impl SerialOps {
             true => (State::replaced(after.stamp), Context::default()),
             false => (after, context),
         };
-        Ok(Some(ValueReply { context: seal(&after, &context), ..reply }))
+        Ok(Some(ValueReply { context: seal(&after, None, &context), ..reply }))
     }
 }
 

@@ -1,9 +1,10 @@
 //! What a serial operation sees of a key, and the versions that compare-and-set compares.
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Dot};
+use meridian_crdt::summary::Summary;
+use meridian_crdt::{Context, Dot, Row};
 use meridian_service::ReadValue;
-use meridian_types::{Hlc, murmur3};
+use meridian_types::{Hlc, Millis, murmur3};
 
 /// The bit of a version that marks a key with a value.
 const PRESENT: u64 = 1 << 63;
@@ -21,6 +22,16 @@ pub(super) struct State {
     pub(super) stamp: Hlc,
     /// The dots of the key's stored entries. Empty for a state that is not stored yet.
     pub(super) dots: Vec<Dot>,
+    /// The version that a reader of its outline gets, if it is a stored state that can have one.
+    pub(super) outline_version: Option<u64>,
+}
+
+/// A version that is the same for a row and its outlines. Every write and expiry changes it.
+pub(super) fn outline_version(row: &Row, now: Millis) -> u64 {
+    let (shown, summarised) = (row.for_readers(), row.summary().and_then(Summary::first_deadline));
+    let deadline = shown.live(now).filter_map(|it| it.expires).chain(summarised).min();
+    let digest = row.set_digest() ^ murmur3::x64_128(&deadline.unwrap_or_default().0.to_be_bytes());
+    u64::try_from(digest >> 64).unwrap_or_default() | PRESENT
 }
 
 /// The state that a compare-and-set replaces.
@@ -84,7 +95,9 @@ impl State {
             // Collecting a tombstone does not change the key.
             Expected::Version(seen, _) if self.has_no_trace() => seen & PRESENT == 0,
             Expected::Nothing => false,
-            Expected::Version(seen, _) => *seen == self.version(),
+            Expected::Version(seen, _) => {
+                *seen == self.version() || Some(*seen) == self.outline_version
+            }
             // Without entries, nothing shows whether the reader saw a value that was deleted since.
             Expected::Covered(seen) => {
                 !self.dots.is_empty() && self.dots.iter().all(|dot| seen.contains(*dot))
