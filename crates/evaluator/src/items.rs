@@ -1,5 +1,7 @@
 //! Reads and writes a partition of a table with sort keys.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_crdt::typed::items::{
     self, Deleted, MergeInputs, Position, RangeTombstone, SortRange, Trim, TrimLog,
@@ -159,10 +161,34 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                 outcome.failed.push(position);
             }
         }
-        for write in writes.iter().filter(|_| outcome.failed.is_empty()) {
-            self.apply(write)?;
+        let restores = |it: &ItemWrite| matches!(it.action, ItemAction::Restore(..));
+        let runs = writes.chunk_by(|a, b| restores(a) && restores(b) && a.sort_key == b.sort_key);
+        for run in runs.filter(|_| outcome.failed.is_empty()) {
+            if !self.restore_history(run)? {
+                run.iter().try_for_each(|write| self.apply(write))?;
+            }
         }
         Ok(outcome)
+    }
+
+    /// Restores several values of a lattice's item with one pass over its history, if it can.
+    fn restore_history(&mut self, writes: &[ItemWrite]) -> Result<bool, Stop> {
+        let ([ItemWrite { sort_key, .. }, _, ..], true) = (writes, self.access.is_folded) else {
+            return Ok(false);
+        };
+        let (subkey, settings) = (self.subkey(sort_key)?, self.overlay.settings);
+        let Some(row) = self.overlay.peek(self.key, &subkey)? else { return Ok(false) };
+        let stored = items::values(self.policy, &row, &self.deleted.at(sort_key), settings.now);
+        let mut held = BTreeSet::from_iter(stored.into_iter().map(|it| (it.value, it.expires)));
+        for write in writes {
+            let ItemAction::Restore(value, expiry) = &write.action else { continue };
+            let expires = new_deadline(*expiry, settings.default_expiry).flatten();
+            let entry = self.entry_of(value, expires)?;
+            if held.insert(entry.clone()) {
+                self.overlay.append((self.key, &subkey), entry)?;
+            }
+        }
+        Ok(true)
     }
 
     fn apply(&mut self, write: &ItemWrite) -> Result<(), Stop> {

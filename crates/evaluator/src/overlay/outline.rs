@@ -41,7 +41,16 @@ impl<S: Snapshot> Overlay<'_, S> {
         Ok(None)
     }
 
-    /// Adds a value that replaces nothing to a row that has just been [measured](Self::measure).
+    /// Reads a row without keeping it, so that [additions](Self::append) do not pass over its entries.
+    /// `None` if the program has used it already.
+    pub(crate) fn peek(&self, key: KeyId, subkey: &Subkey) -> Result<Option<Row>, Stop> {
+        let state = &self.keys[key];
+        let read = || self.snapshot.row(&state.located, &encode(subkey)).map_err(Stop::Aborted);
+        state.rows.find(subkey).is_none().then(read).transpose()
+    }
+
+    /// Adds a value that replaces nothing to a row that was only [measured](Self::measure) or
+    /// [peeked](Self::peek) at.
     pub(crate) fn append(
         &mut self,
         (key, subkey): (KeyId, &Subkey),

@@ -1,10 +1,14 @@
-//! Scans, watches, conditions, serial reads, batches and pulls leave a long history unread.
+//! Scans, watches, conditions, serial reads, batches, pulls and restores leave a long history unread.
+
+use std::ops::Range;
 
 use meridian_coordinator::message::ReplicaRequest;
+use meridian_crdt::typed::items::Position;
 use meridian_service::{AtomicBatch, Condition, Scan, TableWrite, WatchedKeys};
 use meridian_types::ConsistencyLevel::{All, LocalQuorum, LocalSerial, One};
-use meridian_types::OnMergeFault;
-use meridian_wire::operations::CreateIndexRequest;
+use meridian_types::{ConflictPolicy, OnMergeFault};
+use meridian_wire::operations::{CreateIndexRequest, ImportRowsRequest};
+use meridian_wire::records::{Record, to_base64};
 use meridian_wire::v1::{self, QueryIndexRequest};
 
 use super::folding::{entries, item, list, tags_with, write};
@@ -298,4 +302,46 @@ fn an_index_merges_only_the_change_of_a_long_key() {
         room.0.world.pass(30_000);
         assert_eq!(room.call(2, &query).unwrap().matches.len(), 1);
     });
+}
+
+/// Restores the values `[n]` of one row.
+fn restore(cluster: &Cluster, table: &TableName, row: (&'static str, Bytes), numbers: Range<u32>) {
+    let (mut records, is_repeat) = (Vec::new(), numbers.start < HISTORY);
+    for n in numbers {
+        let (key, subkey, value) = (row.0.into(), row.1.clone(), list(n..n + 1).into());
+        Record { key, subkey, expires: None, value }.encode(&mut records);
+    }
+    let import = ImportRowsRequest {
+        table: table.to_string(),
+        table_id: cluster.nodes[&NodeId(1)].store().catalog().table(table).unwrap().id.0,
+        consistency: "ALL".to_owned(),
+        records: to_base64(&records),
+        is_repeat,
+        ..ImportRowsRequest::default()
+    };
+    versions::admin(cluster, &import).unwrap();
+}
+
+#[test]
+fn a_restore_adds_to_a_key_and_its_repeat_adds_only_what_is_missing() {
+    let cluster = Cluster::of(3);
+    let table = long_key(&cluster);
+    let restore = |numbers| restore(&cluster, &table.name, ("key", Bytes::new()), numbers);
+    without_history(&cluster, || restore(HISTORY..HISTORY + 80));
+    // The first of these has other bytes than the stored value.
+    restore(HISTORY - 1..HISTORY + 90);
+    assert_eq!(entries(&table, 2), HISTORY as usize + 91);
+    assert_eq!(texts(&table.get_from(3).unwrap()), [list(0..HISTORY + 90)]);
+}
+
+#[test]
+fn a_repeated_restore_of_an_item_adds_only_what_is_missing() {
+    let room = Partition::new("merge:union-json");
+    let subkey = Position::Item(ConflictPolicy::Siblings, &[KEY]).encoded();
+    for numbers in [0..150, 100..300] {
+        restore(&room.0, &TABLE.parse().unwrap(), ("room", subkey.clone()), numbers);
+    }
+    let (store, name) = item_history::row_on(&room, items::FAR);
+    assert_eq!(store.read(&name).unwrap().row.entries().len(), 300);
+    assert_eq!(item_history::get(&room, 2).unwrap().values[0].value, list(0..300));
 }

@@ -29,7 +29,7 @@ pub(super) fn get(room: &Partition, node: u32) -> Option<Item> {
     room.call(node, &request).unwrap().items.pop()
 }
 
-fn row_on(room: &Partition, node: u32) -> (&meridian_store::Store, RowKey) {
+pub(super) fn row_on(room: &Partition, node: u32) -> (&meridian_store::Store, RowKey) {
     let store = room.0.nodes[&NodeId(node)].store();
     let table = store.catalog().table(&TABLE.parse().unwrap()).cloned().unwrap();
     (store, store.row_key(&table, row_name(ConflictPolicy::Siblings, b"room", &[KEY])))

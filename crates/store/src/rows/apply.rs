@@ -210,7 +210,7 @@ impl ReplicaWrites<'_> {
             if place.table.is_typed() && may_lose_boundary(&delta.entry) {
                 thinned.push(place.clone());
             }
-            let stored = bulk.as_ref().map(|reader| reader.row(&place)).transpose()?;
+            let stored = bulk.as_ref().map_or(Ok(None), |reader| reader.row_to_stage(&place))?;
             staged.add(place, delta.clone(), stored);
         }
         if staged.dots().is_empty() {

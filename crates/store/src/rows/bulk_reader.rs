@@ -30,6 +30,12 @@ impl BulkReader {
         Self { snapshot: (!are_new).then_some(snapshot) }
     }
 
+    /// The row for [staging](crate::write::group::StagedGroup::add) a value. An addition to a history
+    /// needs none.
+    pub(super) fn row_to_stage(&self, place: &Place) -> Result<Option<Row>, StoreError> {
+        place.table.def.options.merge.is_none().then(|| self.row(place)).transpose()
+    }
+
     pub(super) fn row(&self, place: &Place) -> Result<Row, StoreError> {
         let read = |snapshot| place.table.row_at(&place.key, snapshot);
         self.snapshot.as_ref().map_or_else(|| Ok(Row::default()), read)

@@ -1,5 +1,7 @@
 //! Writes of plain values that this replica leads.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_crdt::summary::Summary;
 use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Fold, Renewal, Row, discards};
@@ -208,23 +210,28 @@ impl LocalWrites<'_> {
         let mut dots = self.minter.dots(&vnode);
         let (mut staged, mut bounds) = (StagedGroup::default(), HlcBounds::default());
         let reader = BulkReader::new(self.engine, places.iter());
+        let mut held = (None, BTreeSet::new());
         let mut group: Vec<(RowKey, Delta)> = Vec::with_capacity(values.len());
         for (NewValue { row, value, expires }, place) in values.into_iter().zip(places) {
-            let stored = reader.row(&place)?;
             if skip_stored {
-                let stored = proven(stored.clone(), vnode.clock());
-                let is_same =
-                    |it: &Entry| it.expires == expires && it.value.as_ref() == Some(&value);
-                if stored.renewed().entries().iter().any(is_same) {
+                // The values of one row are adjacent.
+                if held.0.as_ref() != Some(&row.key) {
+                    let stored = proven(reader.row(&place)?, vnode.clock());
+                    let renewed = stored.renewed();
+                    let values = renewed.entries().iter().map(|it| (it.value.clone(), it.expires));
+                    held = (Some(row.key.clone()), values.collect());
+                }
+                if held.1.contains(&(Some(value.clone()), expires)) {
                     continue;
                 }
             }
+            let stored = reader.row_to_stage(&place)?;
             let dot = dots.mint(&Context::default())?;
             let (stamp, more) = self.minter.winning_stamp(&place, &vnode, false, now)?;
             bounds = bounds.max(more);
             let entry = Entry { dot, stamp, expires, value: Some(value) };
             let delta = Delta { entry, context: Context::default() };
-            staged.add(place, delta.clone(), Some(stored));
+            staged.add(place, delta.clone(), stored);
             group.push((row, delta));
         }
         Ok((group, staged.store(&mut vnode, bounds)?))

@@ -43,7 +43,7 @@ impl RepairAdmin {
         self.env.options().limits.check_key(&key)?;
         let table = self.cluster.table(table)?;
         if table.is_typed() {
-            let why = "typed tables are not supported; read the key at ONE from each node instead";
+            let why = "typed tables and tables with sort keys are not supported; read the key at ONE from each node instead";
             return Err(invalid("table", why));
         }
         let row = self.store.row_key(&table.def, key);
