@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gocql/gocql"
+	gocql "github.com/apache/cassandra-gocql-driver/v2"
 )
 
 const cassandraVersion = "5.0.9"
@@ -161,10 +161,10 @@ func connectCQL(addresses []string) (cqlStore, error) {
 }
 
 func (c cqlStore) put(ctx context.Context, _ int, key string, value []byte) error {
-	return c.session.Query("INSERT INTO kv (key, value) VALUES (?, ?)", key, value).WithContext(ctx).Exec()
+	return c.session.Query("INSERT INTO kv (key, value) VALUES (?, ?)", key, value).ExecContext(ctx)
 }
 
 func (c cqlStore) get(ctx context.Context, _ int, key string) (value []byte, err error) {
-	err = c.session.Query("SELECT value FROM kv WHERE key = ?", key).WithContext(ctx).Scan(&value)
+	err = c.session.Query("SELECT value FROM kv WHERE key = ?", key).ScanContext(ctx, &value)
 	return value, err
 }

@@ -3,8 +3,8 @@ package meridian
 import (
 	"encoding/binary"
 	"math/rand/v2"
+	"uuid"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"

@@ -2,8 +2,7 @@ package meridian
 
 import (
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	pb "meridian.example/meridian/meridianpb"
 )
@@ -133,6 +132,6 @@ func nonNil(value []byte) []byte {
 
 // newWriteID returns a version 7 UUID. Its time tells a replica that has lost its receipts that the write is newer.
 func newWriteID() []byte {
-	id := uuid.Must(uuid.NewV7())
+	id := uuid.NewV7()
 	return id[:]
 }
