@@ -24,7 +24,7 @@ def connect(address: str) -> HTTPConnection:
     return HTTPConnection(address, timeout=PATIENCE_S)
 
 
-def listen(events: HTTPResponse, heard: "Queue[tuple[str, float]]") -> None:
+def listen(events: HTTPResponse, heard: Queue[tuple[str, float]]) -> None:
     """Queues each changed key with the time at which its event arrived."""
     for line in events:
         now = time.perf_counter()

@@ -125,7 +125,7 @@ class _Watchdog:
 
 
 class Stream:
-    def __init__(self, rpc: "grpc.aio.UnaryStreamCall[bytes, bytes]", watchdog: _Watchdog) -> None:
+    def __init__(self, rpc: grpc.aio.UnaryStreamCall[bytes, bytes], watchdog: _Watchdog) -> None:
         self._rpc = rpc
         self._watchdog = watchdog
         self._reading: asyncio.Task[bytes | grpc.RpcError | None] | None = None
@@ -151,7 +151,7 @@ class Stream:
 
 
 async def _write_calls(
-    rpc: "grpc.aio.StreamStreamCall[bytes, bytes]", stream: CallStream, ready: asyncio.Event
+    rpc: grpc.aio.StreamStreamCall[bytes, bytes], stream: CallStream, ready: asyncio.Event
 ) -> None:
     # The reader reports how the stream ended.
     with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):
@@ -164,7 +164,7 @@ async def _write_calls(
         await rpc.done_writing()
 
 
-async def _read_replies(rpc: "grpc.aio.StreamStreamCall[bytes, bytes]", stream: CallStream) -> None:
+async def _read_replies(rpc: grpc.aio.StreamStreamCall[bytes, bytes], stream: CallStream) -> None:
     details = None
     try:
         while isinstance(message := await rpc.read(), bytes):

@@ -105,7 +105,7 @@ class _Watchdog:
 
 
 class Stream:
-    def __init__(self, rpc: "grpc._CallIterator[bytes]", watchdog: _Watchdog) -> None:
+    def __init__(self, rpc: grpc._CallIterator[bytes], watchdog: _Watchdog) -> None:
         self._rpc = rpc
         self._watchdog = watchdog
 

@@ -72,9 +72,7 @@ class Carrier:
         self._rpc.cancel(_core.StatusCode.cancelled, "Locally cancelled by application!")
         self._signals.put(None)
 
-    def _start(
-        self, operations: tuple[object, ...], then: Callable[["Carrier", Any], None]
-    ) -> None:
+    def _start(self, operations: tuple[object, ...], then: Callable[[Carrier, Any], None]) -> None:
         with self._lock:
             if self._rpc.operate(operations, then):
                 self._pending += 1

@@ -4,14 +4,10 @@ import threading
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 import grpc
 
 from meridian._call import Metadata
-
-Opened = TypeVar("Opened")
-Held = TypeVar("Held")
 
 MAX_RESPONSE_BYTES = 1 << 30
 """A client must read all siblings of a key to resolve them."""
@@ -30,7 +26,7 @@ class Dialer:
     connect_timeout: float
     login: Metadata = field(repr=False)
 
-    def open(
+    def open[Opened](
         self,
         address: str,
         insecure: Callable[..., Opened],
@@ -63,7 +59,7 @@ class Dialer:
         return secure(target, self.credentials, options)
 
 
-class WatchChannels(Generic[Opened]):
+class WatchChannels[Opened]:
     """Further connections to a node, so that watches leave the HTTP/2 streams of calls free.
 
     gRPC disconnects a channel that has no watch left, and connects it again for the next.
@@ -74,7 +70,7 @@ class WatchChannels(Generic[Opened]):
         # gRPC cancels a watch that the application drops without closing it.
         self._watches: dict[Opened, weakref.WeakSet[object]] = {}
 
-    def place(self, dial: Callable[[], Opened], start: Callable[[Opened], Held]) -> Held:
+    def place[Held](self, dial: Callable[[], Opened], start: Callable[[Opened], Held]) -> Held:
         with self._lock:
             free = (it for it, held in self._watches.items() if len(held) < _WATCHES_PER_CONNECTION)
             channel = next(free, None) or dial()

@@ -25,12 +25,12 @@ class Repeat(enum.Enum):
     ANYWHERE = enum.auto()
 
     @staticmethod
-    def by_write_id(level: int) -> "Repeat":
+    def by_write_id(level: int) -> Repeat:
         """For a write that is safe to repeat only if it meets a replica that knows its id."""
         return Repeat.IN_DATACENTER if level in _OVERLAPPING else Repeat.NEVER
 
     @staticmethod
-    def by_context(level: int, *writes: pb.Write | pb.DeleteRequest) -> "Repeat":
+    def by_context(level: int, *writes: pb.Write | pb.DeleteRequest) -> Repeat:
         """For puts and deletes, whose causal context is a condition at the serial levels."""
         is_conditional = level in _SERIAL and any(it.HasField("context") for it in writes)
         return Repeat.IN_DATACENTER if is_conditional else Repeat.ANYWHERE

@@ -4,7 +4,6 @@ import enum
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import Generic, TypeVar
 
 from meridian._write_id import new_write_id
 from meridian.errors import SiblingsError
@@ -13,8 +12,6 @@ from meridian.v1 import client_pb2
 
 Data = bytes | str
 """A key or a value. Text is stored as UTF-8."""
-
-Entry = TypeVar("Entry")
 
 
 class Consistency(enum.Enum):
@@ -99,7 +96,7 @@ class Delete:
 
 
 @dataclass(frozen=True)
-class Page(Generic[Entry]):
+class Page[Entry]:
     """A part of a range or of a query's result. Any page can be short or empty."""
 
     items: tuple[Entry, ...]

@@ -33,7 +33,7 @@ class Identity(NamedTuple):
     name: str
     datacenter: str
 
-    def matches(self, other: "Identity | None") -> bool:
+    def matches(self, other: Identity | None) -> bool:
         if other is None or (self.name, self.datacenter) != (other.name, other.datacenter):
             return False
         # A cluster has two IDs while it changes its secret.

@@ -4,10 +4,10 @@ import sys
 from collections.abc import AsyncIterator
 
 from meridian import _async_io as io
-from meridian.values import Entry, Page
+from meridian.values import Page
 
 
-async def entries(
+async def entries[Entry](
     read: io.Function[int, bytes | None, Page[Entry]], limit: int | None, page_rows: int
 ) -> AsyncIterator[Entry]:
     """Up to `limit` entries. `read` takes the size and the cursor of a page."""

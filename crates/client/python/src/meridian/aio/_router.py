@@ -218,7 +218,7 @@ class Router:
         async def ask() -> None:
             try:
                 await self._ask(node, GetRoutesRequest(), self.policy.timeout)
-            except (NotReachedError, NoAnswerError):
+            except NotReachedError, NoAnswerError:
                 return
             except MeridianError as error:
                 if node.identity is None and self._needs_identity(node):

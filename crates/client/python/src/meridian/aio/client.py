@@ -187,7 +187,7 @@ class Client:
             await self._caller.call("Operations/AlterTableSettings", alter, altered, writes=True)
         return self.table(name)
 
-    def session(self, tokens: Iterable[bytes] = ()) -> "Session":
+    def session(self, tokens: Iterable[bytes] = ()) -> Session:
         """Starts a session, or resumes one from its `tokens`."""
         return Session(self._caller, tokens, self._consistency)
 
