@@ -55,7 +55,7 @@ const { process, navigator } = globalThis as {
   navigator?: { userAgent?: string };
 };
 
-/** From Node 20.16 and 22.3. Other runtimes imitate its modules, but have a fast `fetch` and other rules for sockets. */
+/** Other runtimes imitate the modules of Node, but have a fast `fetch` and other rules for sockets. */
 export const HAS_SOCKETS = process?.getBuiltinModule !== undefined && (navigator?.userAgent ?? "Node.js").startsWith("Node.js");
 
 export function builtin<Name extends keyof Modules>(name: Name): Modules[Name] {
