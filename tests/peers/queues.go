@@ -50,7 +50,7 @@ func compareStreams(b *bench, s *sandbox) ([]table, error) {
 
 // compareJobs runs BullMQ on one node and on Redis.
 func compareJobs(b *bench, s *sandbox) ([]table, error) {
-	if _, err := s.output("npm", "install", "--no-audit", "--prefer-offline", "--prefix", s.dir, "ioredis@6.2.0", "bullmq@6.9.0"); err != nil {
+	if _, err := s.output("npm", "install", "--no-audit", "--prefer-offline", "--prefix", s.dir, "ioredis@6.2.0", "bullmq@6.9.14"); err != nil {
 		return nil, err
 	}
 	script := filepath.Join(s.dir, "jobs.mjs")
