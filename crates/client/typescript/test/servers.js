@@ -64,7 +64,9 @@ export function forwardTo(endpoint, loses = () => false) {
     const { method, headers, url: path } = request;
     const upstream = send(endpoint, { method, headers, path, agent: false }, (reply) => {
       if (loses(request)) response.destroy();
-      else response.writeHead(reply.statusCode, reply.headers).flushHeaders();
+      // `pipeline` throws if its destination is already destroyed.
+      if (response.destroyed) return upstream.destroy();
+      response.writeHead(reply.statusCode, reply.headers).flushHeaders();
       pipeline(reply, response, () => upstream.destroy());
     });
     request.pipe(upstream).on("error", () => response.destroy());
