@@ -3,6 +3,8 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+// Shares the build of third-party crates with the server. An application needs no such line.
+use meridian_features as _;
 
 /// Runs `meridian dev ...` with the binary that is in the directory of this one.
 pub(crate) fn dev(arguments: &[&str]) -> Result<()> {

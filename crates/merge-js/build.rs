@@ -5,6 +5,9 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+// Only its C sources are used.
+use rquickjs_sys as _;
+
 const SOURCES: [&str; 4] = ["quickjs.c", "libregexp.c", "libunicode.c", "dtoa.c"];
 
 /// How `quickjs.h` states the version that the pinned `rquickjs-sys` has.
@@ -49,11 +52,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(build.flag("-U_FORTIFY_SOURCE").flag("-w").try_compile("meridian_quickjs")?)
 }
 
-/// `rquickjs-sys` does not export the path of its sources. It copies them to its own output, in the
-/// directory that also has this script. Earlier builds may have left other versions there.
+/// `rquickjs-sys` does not export the path of its sources. It copies them to its own output, which is
+/// beside that of this package. Earlier builds may have left other versions there.
 fn find_sources() -> Result<PathBuf, Box<dyn Error>> {
     let script = env::current_exe()?;
-    let builds = script.ancestors().nth(2).ok_or("the script is in no build directory")?;
+    let packages = script.ancestors().nth(4).ok_or("the script is in no build directory")?;
+    let builds = packages.join("rquickjs-sys");
     let has_sources = |dir: &Path| {
         dir.join("libquickjs.a").is_file()
             && fs::read_to_string(dir.join("quickjs.h")).is_ok_and(|it| it.contains(VERSION))

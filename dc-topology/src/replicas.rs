@@ -33,12 +33,12 @@ pub struct Target {
     /// Since when it does.
     pub since: Epoch,
     /// The nodes, preferred first.
-    pub nodes: SmallVec<[NodeId; 4]>,
+    pub nodes: SmallVec<NodeId, 4>,
 }
 
 /// What a request carries to the replicas of each datacenter: [`Ownership::epoch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Epochs(SmallVec<[(DcId, Epoch); 3]>);
+pub struct Epochs(SmallVec<(DcId, Epoch), 3>);
 
 impl Epochs {
     /// What it carries to those of one datacenter.

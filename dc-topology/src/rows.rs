@@ -50,7 +50,7 @@ impl Rows {
             targets: Vec::new(),
             rows: Vec::with_capacity(count + 1),
         };
-        let mut known: BTreeMap<SmallVec<[Group; 3]>, u32> = BTreeMap::new();
+        let mut known: BTreeMap<SmallVec<Group, 3>, u32> = BTreeMap::new();
         let mut groups = SmallVec::new();
         for vnode in vnodes.vnodes() {
             let start = all.nodes.len();

@@ -255,7 +255,7 @@ pub fn binary() -> Result<PathBuf> {
         return Ok(binary.into());
     }
     let test = std::env::current_exe()?;
-    let profile = test.parent().and_then(Path::parent).context("tests run from target/*/deps")?;
+    let profile = test.ancestors().nth(5).context("tests run from target/*/build/PACKAGE/*/out")?;
     let binary = profile.join("meridian");
     if !binary.exists() {
         bail!("{} is not there; run `cargo build -p meridian` first", binary.display());

@@ -63,7 +63,7 @@ impl Streams {
         let label = purpose.to_string();
         let seed = xxh3_64_with_seed(label.as_bytes(), self.seed);
         let mut key = [0; 32];
-        for (part, word) in key.chunks_exact_mut(8).zip(0u64..) {
+        for (part, word) in key.as_chunks_mut::<8>().0.iter_mut().zip(0u64..) {
             let word = xxh3_64_with_seed(&word.to_le_bytes(), seed ^ self.seed.rotate_left(32));
             part.copy_from_slice(&word.to_le_bytes());
         }

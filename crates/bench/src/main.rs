@@ -25,6 +25,7 @@ mod work;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+use meridian_features as _;
 
 #[derive(Debug, Parser)]
 #[command(about = "Compare the storage engine with other embedded stores")]

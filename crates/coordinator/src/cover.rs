@@ -100,7 +100,7 @@ impl<'a> Cover<'a> {
         asks: &mut Vec<NodeId>,
     ) -> Result<bool, Box<Failure>> {
         let (mut tally, mut refusals) = (plan.tally.clone(), Refusals::default());
-        let mut expected = SmallVec::<[u16; 4]>::from_elem(0, tally.dcs().len());
+        let mut expected = SmallVec::<u16, 4>::from_iter(tally.dcs().iter().map(|_| 0));
         let (mut has_current, mut is_waiting, mut has_slow) = (false, false, false);
         for &PlannedReplica { node, dc, .. } in &plan.replicas {
             let dc = usize::from(dc);

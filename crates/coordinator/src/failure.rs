@@ -28,7 +28,7 @@ pub enum Cause {
     /// Too few replicas answered before the deadline, or too many went down to wait for it.
     Silence,
     /// These replicas make good what they may have lost, and the others are down or said nothing.
-    Rebuilding(SmallVec<[NodeId; 1]>),
+    Rebuilding(SmallVec<NodeId, 1>),
     /// A replica refused: the first refusal. Together with others it made the level unreachable.
     Refused {
         /// Who.
@@ -101,7 +101,7 @@ impl Failure {
 pub(crate) struct Refusals {
     /// The first that says more than that a replica makes good a loss.
     first: Option<(NodeId, Refusal)>,
-    rebuilding: SmallVec<[NodeId; 1]>,
+    rebuilding: SmallVec<NodeId, 1>,
 }
 
 impl Refusals {

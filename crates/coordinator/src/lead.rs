@@ -22,13 +22,12 @@ pub fn leaders(
     alive: impl Fn(NodeId) -> bool,
     doubtful: impl Fn(NodeId) -> bool,
     topology: &Topology,
-) -> Result<SmallVec<[NodeId; 4]>, RequestError> {
+) -> Result<SmallVec<NodeId, 4>, RequestError> {
     let tally = tally_for(level, Access::Write, local_dc, replicas)?;
     let living = |dc: DcId| {
         let living = replicas.in_dc(dc).iter().copied().filter(|&node| alive(node));
-        let (last, mut nodes): (SmallVec<[NodeId; 4]>, _) =
-            living.partition(|&node| doubtful(node));
-        nodes.extend_from_slice(&last);
+        let (last, mut nodes): (SmallVec<NodeId, 4>, _) = living.partition(|&node| doubtful(node));
+        nodes.extend(&last);
         nodes
     };
     let mut dcs = may_coordinate(level, local_dc, topology).map(living);

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use crate::dedup::{Holders, Lookup, Report};
 
 /// The incarnations that may accept an offer.
-pub type Witnesses = SmallVec<[Actor; 2]>;
+pub type Witnesses = SmallVec<Actor, 2>;
 
 /// One attempt to have a replica mint a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn attempt(minter: u32, sent: u64) -> WriteAttempt {
-        let witnesses = Witnesses::from_buf([actor(0), actor(1)]);
+        let witnesses = Witnesses::inline([actor(0), actor(1)]);
         WriteAttempt { coordinator: NodeId(9), minter: NodeId(minter), sent: Hlc(sent), witnesses }
     }
 

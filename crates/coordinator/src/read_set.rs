@@ -11,7 +11,7 @@ use crate::tally::Tally;
 /// The replicas of one read, nearest first.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadSet {
-    pub(crate) readers: SmallVec<[Reader; 9]>,
+    pub(crate) readers: SmallVec<Reader, 9>,
     /// Counts answers of the kinds that still serve.
     pub(crate) tally: Tally,
     /// The answers differ: digests serve no more.
@@ -40,7 +40,7 @@ pub(crate) enum ReaderState {
 }
 
 /// Whom to ask for what.
-pub(crate) type Asks = SmallVec<[(NodeId, ReadKind); 4]>;
+pub(crate) type Asks = SmallVec<(NodeId, ReadKind), 4>;
 
 impl ReadSet {
     /// Asks the plan's contacts: the nearest for data, the others for digests.
@@ -206,7 +206,7 @@ pub(crate) fn nearest_useful(
     tally: &Tally,
     counts: impl Fn(&Reader) -> bool,
 ) -> Option<usize> {
-    let mut counted: SmallVec<[u16; 4]> = SmallVec::from_elem(0, tally.dcs().len());
+    let mut counted: SmallVec<u16, 4> = tally.dcs().iter().map(|_| 0).collect();
     for reader in readers.iter().filter(|reader| counts(reader)) {
         counted[usize::from(reader.dc)] += 1;
     }

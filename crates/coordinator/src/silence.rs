@@ -34,7 +34,7 @@ impl PeerSilence {
         if is_silent {
             let since = now.0.saturating_sub(waited_ms).max(heard_at.0).max(1);
             let earliest = |known| (known == 0 || since < known).then_some(since);
-            _ = self.stalled_since.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earliest);
+            _ = self.stalled_since.try_update(Ordering::Relaxed, Ordering::Relaxed, earliest);
         }
         is_silent
     }

@@ -50,7 +50,7 @@ pub struct Tally {
     total: u16,
     /// At ANY: whether a durable hint is as good as a replica; and whether there is one.
     hint: Option<bool>,
-    dcs: SmallVec<[DcCount; 4]>,
+    dcs: SmallVec<DcCount, 4>,
     /// What both lists of owners need, while the vnode moves.
     joint: Option<Box<Joint>>,
 }
@@ -59,7 +59,7 @@ impl Tally {
     pub(crate) fn new(
         total: u16,
         hint_counts: bool,
-        dcs: SmallVec<[DcCount; 4]>,
+        dcs: SmallVec<DcCount, 4>,
         joint: Option<Box<Joint>>,
     ) -> Self {
         Self { total, hint: hint_counts.then_some(false), dcs, joint }

@@ -12,15 +12,15 @@ const WHAT: &str = "range of counters";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct CounterSet {
     // INVARIANT: 1 <= lo <= hi, and each lo is at least the hi before it plus 2.
-    ranges: SmallVec<[(u64, u64); 1]>,
+    ranges: SmallVec<(u64, u64), 1>,
 }
 
 impl Clone for CounterSet {
     #[inline]
     fn clone(&self) -> Self {
         match self.ranges[..] {
-            [only] => Self { ranges: SmallVec::from_buf([only]) },
-            _ => Self { ranges: SmallVec::from_slice(&self.ranges) },
+            [only] => Self { ranges: SmallVec::inline([only]) },
+            _ => Self { ranges: SmallVec::from(&self.ranges[..]) },
         }
     }
 }
@@ -29,14 +29,14 @@ impl CounterSet {
     /// Everything from 1 to `base`; nothing for 0.
     #[must_use]
     pub fn up_to(base: u64) -> Self {
-        Self { ranges: SmallVec::from_buf_and_len([(1, base)], usize::from(base > 0)) }
+        Self { ranges: SmallVec::inline_with_length([(1, base)], usize::from(base > 0)) }
     }
 
     /// A single counter, from 1.
     #[must_use]
     pub fn single(counter: u64) -> Self {
         debug_assert!(counter > 0, "counters begin at 1");
-        Self { ranges: SmallVec::from_buf([(counter, counter)]) }
+        Self { ranges: SmallVec::inline([(counter, counter)]) }
     }
 
     /// Every counter from the lowest to the highest of this set.
@@ -123,7 +123,7 @@ impl CounterSet {
         if other.is_subset(self) {
             return;
         }
-        let mut all: SmallVec<[(u64, u64); 8]> =
+        let mut all: SmallVec<(u64, u64), 8> =
             self.ranges.iter().chain(&other.ranges).copied().collect();
         all.sort_unstable();
         self.ranges.clear();
@@ -171,7 +171,7 @@ impl CounterSet {
     #[must_use]
     pub fn widened(&self, spared: &Self) -> Self {
         let mut gaps = Self::up_to(self.highest()).difference(spared);
-        gaps.ranges.retain(|&mut (lo, hi)| {
+        gaps.ranges.retain(|&(lo, hi)| {
             let at = self.ranges.partition_point(|&(_, end)| end < lo);
             self.ranges.get(at).is_some_and(|&(start, _)| start <= hi)
         });

@@ -112,7 +112,7 @@ impl Covers for Coverage<'_> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row {
     // INVARIANT: sorted by dot, no dot twice.
-    entries: SmallVec<[Entry; 1]>,
+    entries: SmallVec<Entry, 1>,
     context: Context,
     pub(crate) write_contexts: WriteContexts,
     /// Set in an outline, which is read, compared and sent, but never stored or joined as a row.
@@ -133,7 +133,7 @@ impl Row {
     /// A row from its parts.
     #[must_use]
     pub fn new(entries: impl IntoIterator<Item = Entry>, context: Context) -> Self {
-        let mut entries: SmallVec<[Entry; 1]> = entries.into_iter().collect();
+        let mut entries: SmallVec<Entry, 1> = entries.into_iter().collect();
         entries.sort_by_key(|entry| entry.dot);
         entries.dedup_by_key(|entry| entry.dot);
         Self { entries, context, write_contexts: WriteContexts::default(), summary: None }
@@ -142,7 +142,7 @@ impl Row {
     /// A row that has one entry, which is the steady state.
     pub(crate) fn of_one(entry: Entry, context: Context) -> Self {
         Self {
-            entries: SmallVec::from_buf([entry]),
+            entries: SmallVec::inline([entry]),
             context,
             write_contexts: WriteContexts::default(),
             summary: None,
@@ -150,7 +150,7 @@ impl Row {
     }
 
     /// The entries and the context.
-    pub(crate) fn into_parts(self) -> (SmallVec<[Entry; 1]>, Context) {
+    pub(crate) fn into_parts(self) -> (SmallVec<Entry, 1>, Context) {
         (self.entries, self.context)
     }
 
@@ -507,11 +507,11 @@ impl Winners {
     }
 
     /// Drops the renewals of a version that has lost. One whose version has yet to arrive stays.
-    fn into_entries(self) -> SmallVec<[Entry; 1]> {
+    fn into_entries(self) -> SmallVec<Entry, 1> {
         let Self { value, renewals } = self;
         let newest = value.as_ref().map_or(Hlc::ZERO, |value| value.stamp);
         let renewals = renewals.into_values().flatten().filter(|it| it.precedence().0.0 >= newest);
-        let mut entries: SmallVec<[Entry; 1]> = value.into_iter().chain(renewals).collect();
+        let mut entries: SmallVec<Entry, 1> = value.into_iter().chain(renewals).collect();
         entries.sort_by_key(|entry| entry.dot);
         entries
     }

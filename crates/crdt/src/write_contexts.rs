@@ -119,7 +119,7 @@ pub(crate) fn decode(
     const WHAT: &str = "write contexts of a row";
     let mut reader = Reader::new(bytes);
     reader.u8(WHAT)?;
-    let mut listed: SmallVec<[(u64, Context); 1]> = SmallVec::new();
+    let mut listed: SmallVec<(u64, Context), 1> = SmallVec::new();
     for _ in 0..reader.count(2, WHAT)? {
         let (at, encoded) = (reader.u64(WHAT)?, reader.bytes(WHAT)?);
         let context =

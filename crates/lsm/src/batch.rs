@@ -20,7 +20,7 @@ const NO_TREE: u32 = 0;
 pub struct WriteBatch {
     ops: Vec<u8>,
     count: u32,
-    trees: SmallVec<[Tree; 4]>,
+    trees: SmallVec<Tree, 4>,
     oversized: Option<&'static str>,
 }
 

@@ -2,7 +2,7 @@
 #
 #     docker build -f crates/meridian/packaging/Dockerfile -t meridian:0.1.3 .
 
-FROM rust:1.95-trixie AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

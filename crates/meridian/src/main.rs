@@ -32,6 +32,8 @@ mod wildcard;
 
 use std::process::ExitCode;
 
+use meridian_features as _;
+
 /// A server of many threads that allocate and free small buffers across each other.
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;

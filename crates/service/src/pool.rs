@@ -100,7 +100,7 @@ impl Shared {
             has_room.then_some(used + new)
         };
         let refusal = RequestError::Overloaded { queue: self.name, limit };
-        self.used.fetch_update(SeqCst, SeqCst, fit).or(Err(refusal))?;
+        self.used.try_update(SeqCst, SeqCst, fit).or(Err(refusal))?;
         held.insert(holder, total);
         Ok(())
     }

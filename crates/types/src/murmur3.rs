@@ -7,14 +7,13 @@ const C2: u64 = 0x4cf5_ad43_2745_937f;
 #[must_use]
 pub fn x64_128(bytes: &[u8]) -> u128 {
     let (mut h1, mut h2) = (0u64, 0u64);
-    let mut chunks = bytes.chunks_exact(16);
-    for chunk in &mut chunks {
+    let (chunks, tail) = bytes.as_chunks::<16>();
+    for chunk in chunks {
         h1 ^= mix1(word(&chunk[..8]));
         h1 = h1.rotate_left(27).wrapping_add(h2).wrapping_mul(5).wrapping_add(0x52dc_e729);
         h2 ^= mix2(word(&chunk[8..]));
         h2 = h2.rotate_left(31).wrapping_add(h1).wrapping_mul(5).wrapping_add(0x3849_5ab5);
     }
-    let tail = chunks.remainder();
     if tail.len() > 8 {
         h2 ^= mix2(word(&tail[8..]));
     }

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
+use meridian_features as _;
 
 use crate::libraries::Libraries;
 use crate::listing::Listing;

@@ -134,7 +134,7 @@ async fn cluster_data_and_error_rate_follow_dead_nodes() -> Result<()> {
 #[cfg(target_os = "linux")]
 async fn a_busy_node_is_degraded_and_stays_in_service() -> Result<()> {
     // About a tenth of one core.
-    let percent = (10 / std::thread::available_parallelism()?.get()).max(1);
+    let percent = (10 / std::thread::available_parallelism()?).max(1);
     let settings = format!(
         "health = {{ window_s = 2, cpu_percent = {percent}, latency_p99_ms = 0, min_requests_per_s = 1 }}"
     );

@@ -53,7 +53,7 @@ async fn read(client: &Client, key: &str) -> Result<(Vec<usize>, Option<Bytes>)>
 async fn write(client: &Client, key: &str, value: usize, context: Option<Bytes>) -> Result<()> {
     let (table, value) = (table_of(client, key)?, Bytes::from(format!("[{value}]")));
     let item = ItemWrite::put("a", value.clone()).context(context.clone());
-    let value = Some(value).filter(|_| context.is_none() || !key.starts_with("delete"));
+    let value = (context.is_none() || !key.starts_with("delete")).then_some(value);
     let put = PutItem {
         key: key.to_owned().into(),
         value,

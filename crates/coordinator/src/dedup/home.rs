@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 #[derive(Clone, Debug)]
 pub struct HomeVotes {
     replicas: usize,
-    votes: SmallVec<[(NodeId, DcId); 9]>,
+    votes: SmallVec<(NodeId, DcId), 9>,
 }
 
 impl HomeVotes {

@@ -43,7 +43,7 @@ pub const REPEAT_MS: u64 = 600_000;
 /// The time in a write ID is ignored if it is further ahead than this, in milliseconds.
 const MAX_AHEAD_MS: u64 = 1_000;
 
-type Nodes = SmallVec<[NodeId; 4]>;
+type Nodes = SmallVec<NodeId, 4>;
 
 /// What one node knows of the earlier attempts of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,7 +24,7 @@ pub(super) struct Completion {
     pub(super) until: Millis,
     /// Counts who holds the joined row.
     holders: Tally,
-    under_way: SmallVec<[NodeId; 2]>,
+    under_way: SmallVec<NodeId, 2>,
 }
 
 impl Completion {

@@ -31,7 +31,7 @@ type Versions = [(NodeId, RowVersion)];
 #[derive(Clone, Debug)]
 pub(super) struct Dispute {
     entry: Entry,
-    holders: SmallVec<[NodeId; 2]>,
+    holders: SmallVec<NodeId, 2>,
     verdict: Verdict,
 }
 
@@ -122,7 +122,7 @@ pub(super) struct Inquiry {
     reread_at: Millis,
     pause_ms: u64,
     /// Holders that were asked again and have not answered.
-    rereading: SmallVec<[NodeId; 2]>,
+    rereading: SmallVec<NodeId, 2>,
     /// A holder that may have missed a delete.
     unproven: Option<NodeId>,
     wakeup: Option<Millis>,

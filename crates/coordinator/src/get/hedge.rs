@@ -34,7 +34,7 @@ impl HedgeBudget {
             let spent = spent.max(earned - HEDGES_SAVED);
             (spent < earned).then_some(spent + 1)
         };
-        self.spent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.spent.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -32,8 +32,8 @@ pub struct GetMachine {
     options: GetOptions,
     hedge_at: Option<Millis>,
     readers: ReadSet,
-    versions: SmallVec<[(NodeId, RowVersion); 1]>,
-    digests: SmallVec<[(NodeId, u128); 2]>,
+    versions: SmallVec<(NodeId, RowVersion), 1>,
+    digests: SmallVec<(NodeId, u128), 2>,
     refusals: Refusals,
     /// What the reader's session has seen of the vnode: the answer must cover it.
     seen: Option<Arc<Context>>,
@@ -256,7 +256,7 @@ impl GetMachine {
             return self.read_failed(from, news, out);
         }
         self.state = State::Joining;
-        let mut asks = Asks::from_slice(&[(from, ReadKind::Data)]);
+        let mut asks = Asks::inline([(from, ReadKind::Data)]);
         self.readers.ask_for_data(&mut asks);
         push_reads(&asks, false, out);
     }

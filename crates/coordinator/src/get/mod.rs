@@ -112,7 +112,7 @@ pub enum GetAction {
 }
 
 /// What a step asks for, in the order in which it is to be done.
-pub type GetActions = SmallVec<[GetAction; 4]>;
+pub type GetActions = SmallVec<GetAction, 4>;
 
 /// A row that the level's replicas agree on, or were made to.
 #[derive(Clone, Debug, PartialEq)]

@@ -25,9 +25,9 @@ pub(super) struct Repair {
     /// Counts who holds the joined row.
     holders: Tally,
     /// Who was sent it and has not answered.
-    under_way: SmallVec<[NodeId; 2]>,
+    under_way: SmallVec<NodeId, 2>,
     /// Who was sent it and is not waited for any more. It may have joined it all the same.
-    given_up: SmallVec<[NodeId; 1]>,
+    given_up: SmallVec<NodeId, 1>,
 }
 
 /// What is thought of replicas that were asked for something and have not answered.
@@ -190,7 +190,7 @@ impl Reconciled {
 }
 
 /// Takes a node out of a list; whether it was there.
-fn take<A: smallvec::Array<Item = NodeId>>(nodes: &mut SmallVec<A>, node: NodeId) -> bool {
+fn take<const N: usize>(nodes: &mut SmallVec<NodeId, N>, node: NodeId) -> bool {
     let at = nodes.iter().position(|&other| other == node);
     at.map(|at| nodes.swap_remove(at)).is_some()
 }

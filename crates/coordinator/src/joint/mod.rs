@@ -56,7 +56,7 @@ impl Total {
 pub(crate) struct Joint {
     total: Total,
     /// The datacenters in which the vnode moves, in their order.
-    splits: SmallVec<[Split; 1]>,
+    splits: SmallVec<Split, 1>,
 }
 
 /// A datacenter in which the vnode moves.
@@ -91,7 +91,7 @@ impl Joint {
         replicas: Replicas<'_>,
         total: Total,
         required: impl Fn(DcId, usize) -> u16,
-        dcs: &mut SmallVec<[DcCount; 4]>,
+        dcs: &mut SmallVec<DcCount, 4>,
     ) -> Self {
         let mut splits = SmallVec::new();
         let settled = std::mem::take(dcs);

@@ -112,9 +112,9 @@ impl<G: Clone, S: Clone> Acceptor<G, S> {
 /// The replicas of one datacenter that vote on a vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Electorate {
-    pub(crate) owners: SmallVec<[NodeId; 4]>,
+    pub(crate) owners: SmallVec<NodeId, 4>,
     /// The next owners, while the vnode moves.
-    pub(crate) target: SmallVec<[NodeId; 4]>,
+    pub(crate) target: SmallVec<NodeId, 4>,
 }
 
 impl Electorate {

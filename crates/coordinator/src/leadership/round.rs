@@ -38,7 +38,7 @@ pub enum VoteAction {
 }
 
 /// The actions of one event.
-pub type VoteActions = SmallVec<[VoteAction; 4]>;
+pub type VoteActions = SmallVec<VoteAction, 4>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -63,7 +63,7 @@ pub struct VoteRound {
     leader: NodeId,
     electorate: Electorate,
     /// The voters that have not been reported.
-    voters: SmallVec<[Voter; 2]>,
+    voters: SmallVec<Voter, 2>,
     phase: Phase,
     timeout_ms: u64,
     deadline: Millis,
@@ -144,7 +144,7 @@ impl VoteRound {
                 });
                 out.push(VoteAction::GiveUp(refusal));
             }
-            Phase::Applied => self.voters.retain(|voter| voter.follow_up(is_late, out)),
+            Phase::Applied => self.voters.retain_mut(|voter| voter.follow_up(is_late, out)),
             Phase::Collecting | Phase::Committing | Phase::GivenUp => {}
         }
     }

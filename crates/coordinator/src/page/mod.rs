@@ -76,7 +76,7 @@ pub enum PageAction {
 }
 
 /// What a step asks for, in the order in which it is to be done.
-pub type PageActions = SmallVec<[PageAction; 4]>;
+pub type PageActions = SmallVec<PageAction, 4>;
 
 /// A page that the level's replicas answered.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -43,7 +43,7 @@ impl ReadPlan {
         let mut plan = Self::new(one, local_dc, self_id, replicas, |_| true, |_| false, topology)?;
         plan.replicas.retain(|replica| is_wanted(replica.node));
         let none = |count: &DcCount| DcCount { required: 0, failed: count.replicas, ..*count };
-        let mut counts: SmallVec<[DcCount; 4]> = plan.tally.dcs().iter().map(none).collect();
+        let mut counts: SmallVec<DcCount, 4> = plan.tally.dcs().iter().map(none).collect();
         for replica in &plan.replicas {
             let count = &mut counts[usize::from(replica.dc)];
             (count.required, count.failed) = (count.required + 1, count.failed - 1);

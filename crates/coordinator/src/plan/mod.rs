@@ -31,7 +31,7 @@ pub struct PlannedReplica {
 }
 
 /// A vnode's replicas. Nine are three datacenters of three; more go to the heap.
-pub type PlannedReplicas = SmallVec<[PlannedReplica; 9]>;
+pub type PlannedReplicas = SmallVec<PlannedReplica, 9>;
 
 /// How a write goes out.
 #[derive(Clone, Debug, PartialEq)]
@@ -202,7 +202,7 @@ fn contacts_first(tally: &Tally, planned: &mut PlannedReplicas) -> usize {
     if planned.len() == 1 {
         return 1;
     }
-    let mut chosen: SmallVec<[u16; 4]> = SmallVec::from_elem(0, tally.dcs().len());
+    let mut chosen: SmallVec<u16, 4> = tally.dcs().iter().map(|_| 0).collect();
     let mut spares = PlannedReplicas::new();
     planned.retain(|replica| {
         let dc = usize::from(replica.dc);

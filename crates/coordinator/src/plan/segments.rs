@@ -26,7 +26,7 @@ impl Segments {
     pub fn of(placement: &Placement) -> Self {
         let count = placement.vnode_count();
         let mut segments: Vec<Segment> = Vec::new();
-        let mut before: Option<(SmallVec<[NodeId; 16]>, [Epochs; 2])> = None;
+        let mut before: Option<(SmallVec<NodeId, 16>, [Epochs; 2])> = None;
         for vnode in count.vnodes() {
             let Some(range) = count.token_range(vnode) else { continue };
             let (first, last) = (range.start().high(), range.end().high());
@@ -55,8 +55,8 @@ impl Segments {
     }
 }
 
-fn sorted(replicas: Replicas<'_>) -> SmallVec<[NodeId; 16]> {
-    let mut nodes = SmallVec::from_slice(replicas.all());
+fn sorted(replicas: Replicas<'_>) -> SmallVec<NodeId, 16> {
+    let mut nodes = SmallVec::from(replicas.all());
     nodes.extend(replicas.targets().iter().flat_map(|target| &target.nodes).copied());
     nodes.sort_unstable();
     nodes

@@ -27,7 +27,7 @@ pub struct PutMachine {
     write: PutWrite,
     timing: PutTiming,
     tally: Tally,
-    copies: SmallVec<[Copy; 9]>,
+    copies: SmallVec<Copy, 9>,
     epochs: Epochs,
     first_refusal: Option<(NodeId, Refusal)>,
     /// From when it is minted.

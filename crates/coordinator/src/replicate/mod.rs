@@ -105,7 +105,7 @@ pub enum PutAction {
 }
 
 /// What a step asks for, in the order in which it is to be done.
-pub type PutActions = SmallVec<[PutAction; 4]>;
+pub type PutActions = SmallVec<PutAction, 4>;
 
 /// A write that the level's replicas have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

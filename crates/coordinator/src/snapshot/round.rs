@@ -12,7 +12,7 @@ use crate::read_set::ReadSet;
 use crate::tally::Verdict;
 
 /// The replicas to ask now, and what to ask each for.
-pub type SnapshotAsks = SmallVec<[(NodeId, ReadKind); 4]>;
+pub type SnapshotAsks = SmallVec<(NodeId, ReadKind), 4>;
 
 /// An input of a [`SnapshotRound`].
 #[derive(Clone, Debug, PartialEq)]

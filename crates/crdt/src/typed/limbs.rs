@@ -21,7 +21,7 @@ pub(super) struct Limbs {
     /// The power of [`BASE`] of the first limb; 0 for zero.
     low: i64,
     // INVARIANT: least significant first, of one sign, below `BASE`, and nonzero at both ends.
-    limbs: SmallVec<[i64; 2]>,
+    limbs: SmallVec<i64, 2>,
 }
 
 impl From<i128> for Limbs {
@@ -64,7 +64,7 @@ impl Limbs {
         Some(Self::trimmed(low, limbs.collect()))
     }
 
-    fn trimmed(mut low: i64, mut limbs: SmallVec<[i64; 2]>) -> Self {
+    fn trimmed(mut low: i64, mut limbs: SmallVec<i64, 2>) -> Self {
         while limbs.last() == Some(&0) {
             limbs.pop();
         }
@@ -87,7 +87,7 @@ impl Limbs {
 
     pub(super) fn plus_times(&self, other: &Self, factor: i64) -> Self {
         let low = self.low.min(other.low);
-        let (mut limbs, mut carry) = (SmallVec::<[i64; 2]>::new(), 0);
+        let (mut limbs, mut carry) = (SmallVec::<i64, 2>::new(), 0);
         for position in low..self.end().max(other.end()) {
             let sum = self.limb(position) + factor * other.limb(position) + carry;
             limbs.push(sum % BASE);

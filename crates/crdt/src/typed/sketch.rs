@@ -93,7 +93,7 @@ impl Registers {
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut out = vec![VERSION];
-        for four in self.0.chunks_exact(4) {
+        for four in self.0.as_chunks::<4>().0 {
             let bits = four.iter().fold(0, |bits, register| bits << 6 | u32::from(*register));
             out.extend_from_slice(&bits.to_be_bytes()[1..]);
         }
@@ -114,7 +114,8 @@ impl Registers {
             return Err(DecodeError::Invalid { at: 1, what: WHAT });
         }
         let mut all = Self::default();
-        for (four, packed) in all.0.chunks_exact_mut(4).zip(packed.chunks_exact(3)) {
+        for (four, packed) in all.0.as_chunks_mut::<4>().0.iter_mut().zip(packed.as_chunks::<3>().0)
+        {
             let bits = packed.iter().fold(0, |bits, byte| bits << 8 | u32::from(*byte));
             for (n, register) in four.iter_mut().rev().enumerate() {
                 *register = (bits >> (6 * n) & 0x3f).to_le_bytes()[0];

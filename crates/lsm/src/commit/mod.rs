@@ -89,7 +89,7 @@ impl Drop for InFlight<'_> {
     }
 }
 
-type Targets = SmallVec<[(u32, Arc<Memtable>); 2]>;
+type Targets = SmallVec<(u32, Arc<Memtable>), 2>;
 
 impl Core {
     /// Steps 1 to 3 (and, without a WAL thread, 4).

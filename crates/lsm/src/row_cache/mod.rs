@@ -43,8 +43,6 @@ const SHARDS: usize = 32;
 const SLOTS: usize = 64;
 /// The cost of an entry besides its key and value: its slot, spare slots and allocation headers.
 const OVERHEAD: usize = 200;
-/// The expected weight of an entry, which sizes the history of evicted keys.
-const USUAL_ENTRY: u64 = 400;
 /// An entry may take one part in so many of its shard.
 const ENTRY_SHARE: u64 = 8;
 /// The largest value that is cached. It is copied under the lock of its shard.
@@ -58,7 +56,7 @@ pub type HeadLen = fn(&[u8]) -> Option<usize>;
 
 /// Most keys are inline, which saves a lookup one miss in the CPU's cache.
 #[derive(PartialEq, Eq, Hash)]
-struct Key(u32, SmallVec<[u8; 48]>);
+struct Key(u32, SmallVec<u8, 48>);
 
 /// A borrowed [`Key`], with the same hash.
 #[derive(Hash)]
@@ -106,7 +104,7 @@ struct Shard {
 }
 
 fn new_entries(bytes: u64) -> Cache<Key, Entry, Weight> {
-    Cache::with_weighter(usize::try_from(bytes / USUAL_ENTRY).unwrap_or(0).max(1), bytes, Weight)
+    Cache::with_weighter(bytes, Weight)
 }
 
 /// Whether a shard of this capacity takes an entry.
@@ -219,7 +217,7 @@ impl<'a> TreeCache<'a> {
             // A copy, because the value may be a slice of a whole block.
             let value = value.as_deref().map(Value::new);
             let entry = Entry { from, value, empty: Classes::NONE, ingests: self.ingests };
-            shard.entries.insert(Key(name.0, SmallVec::from_slice(key)), entry);
+            shard.entries.insert(Key(name.0, SmallVec::from(key)), entry);
         }
         Ok(value)
     }

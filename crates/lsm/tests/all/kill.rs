@@ -77,7 +77,7 @@ fn write_for_ever(dir: &Path) {
             let (db, from) = (&db, from.get(&thread).copied().unwrap_or(0));
             scope.spawn(move || {
                 let trees = [db.tree("a").unwrap(), db.tree("b").unwrap()];
-                for number in from + 1.. {
+                for number in from + 1..u64::MAX {
                     let mut batch = WriteBatch::new();
                     for tree in &trees {
                         batch.put(tree, key(thread, number), value(thread, number));

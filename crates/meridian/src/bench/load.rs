@@ -43,7 +43,7 @@ impl Window {
         }
         match &self.left {
             Some(left) if now >= self.warm => left
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(batch.min(n)))
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(batch.min(n)))
                 .is_ok_and(|before| before > 0),
             _ => true,
         }

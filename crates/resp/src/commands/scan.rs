@@ -239,7 +239,7 @@ struct SlotFilter {
 
 impl SlotFilter {
     fn of(db: Db<'_>, in_cluster: bool) -> Self {
-        let all = Self { slots: vec![0..=SLOTS - 1], is_ordered: false };
+        let all = Self { slots: std::iter::once(0..=SLOTS - 1).collect(), is_ordered: false };
         let (Backend::Service(caller), true) = (db.backend, in_cluster) else { return all };
         let own = caller.front.shards(db.table).into_iter().find(|shard| shard.is_own);
         // A node that is still announcing its port shows too many keys rather than too few.

@@ -254,7 +254,7 @@ pub(crate) struct WarningLimit(AtomicU64);
 impl WarningLimit {
     fn allows(&self, now: Millis) -> bool {
         let next = |due| (now.0 >= due).then(|| now.plus(WARN_EVERY_MS).0);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 }
 

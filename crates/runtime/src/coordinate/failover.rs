@@ -31,7 +31,7 @@ use crate::replica::is_ordered;
 const FAILOVER_PAUSES_MS: Range<u64> = 1..1_024;
 
 /// Nodes in the order in which they are tried.
-pub(crate) type Candidates = SmallVec<[NodeId; 4]>;
+pub(crate) type Candidates = SmallVec<NodeId, 4>;
 
 /// The submissions of a command that may have taken effect, and that the next one must fence.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use meridian_evaluator::check_count;
 use meridian_service::{CallContext, RequestError, TransactionOutcome};
 use meridian_store::WantedRow;
 use meridian_types::WriteId;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::atomic::AtomicBatches;
 use super::evaluate::RowEvaluator;
@@ -40,7 +40,7 @@ pub(crate) enum Mode {
 
 /// Commands that share an admission, a deadline and a session.
 pub(crate) struct Batch<'a> {
-    pub(crate) commands: SmallVec<[Command; 1]>,
+    pub(crate) commands: SmallVec<Command, 1>,
     pub(crate) mode: Mode,
     /// The tokens of the client's session.
     pub(crate) session: Option<Vec<Bytes>>,
@@ -53,7 +53,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-type Results = SmallVec<[Result<Reply, RequestError>; 1]>;
+type Results = SmallVec<Result<Reply, RequestError>, 1>;
 
 /// The results of a batch in the order of its commands, and its session's new token.
 pub(crate) struct Replies {
@@ -114,7 +114,7 @@ impl RequestPath {
         let scope = Scope { budget, origin, session: session.as_ref() };
         let results = match &mut commands[..] {
             all if *mode == Mode::Atomic => Box::pin(self.run_atomically(scope, all)).await?,
-            [only] => smallvec![self.run_command(scope, only).await],
+            [only] => SmallVec::inline([self.run_command(scope, only).await]),
             all => Box::pin(self.run_separately(scope, all, *mode)).await,
         };
         Ok(Replies { results, session: session.map(|session| session.seal(key)) })

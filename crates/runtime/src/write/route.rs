@@ -11,7 +11,6 @@ use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_service::{Effect, Outcome, RequestError, Results};
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
-use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::commit::{Committer, Task, row_of};
@@ -345,11 +344,11 @@ impl Dispatcher {
         let (at, me) = ((&**table, vnode, strategy.level()), self.env.id());
         let runs_anywhere = match strategy {
             Strategy::Log(command) if table.is_write_behind() => {
-                let mut nodes: Candidates = smallvec![self.queue_holder(&command.key), me];
+                let mut nodes = Candidates::inline([self.queue_holder(&command.key), me]);
                 nodes.dedup();
                 return Ok(nodes);
             }
-            Strategy::Log(_) => return Ok(smallvec![me]),
+            Strategy::Log(_) => return Ok(Candidates::inline([me])),
             Strategy::Quorum(_) => true,
             // Key versions are valid only on the replica that issued them.
             Strategy::Leader { transaction: it, .. } => {

@@ -280,7 +280,7 @@ fn non_finite(text: &[u8]) -> Option<usize> {
 
 /// Reads `\uXXXX`, or two of them for a surrogate pair.
 fn unicode_escape(text: &[u8]) -> Option<char> {
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
         let digits =
             escape.strip_prefix(b"\\u").filter(|it| it.iter().all(u8::is_ascii_hexdigit))?;
         u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()

@@ -14,8 +14,8 @@ use crate::format::due::Slot;
 use crate::format::key::{is_head, subkey_of};
 use crate::tables::table::Table;
 
-pub(crate) type Slots = SmallVec<[Slot; 2]>;
-pub(crate) type Deadlines = SmallVec<[Millis; 2]>;
+pub(crate) type Slots = SmallVec<Slot, 2>;
+pub(crate) type Deadlines = SmallVec<Millis, 2>;
 
 /// What the index has already been told of a row that is about to change.
 #[derive(Default)]

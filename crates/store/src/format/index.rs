@@ -5,13 +5,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use meridian_types::catalog::IndexDefinition;
 use meridian_types::{RowName, TableId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::key::{StoredKey, concat};
 use super::term::{BOOLEAN, IndexTerm, MAX_TERM_BYTES, NotJson};
 
-pub(crate) type Entries = SmallVec<[StoredKey; 1]>;
+pub(crate) type Entries = SmallVec<StoredKey, 1>;
 
 /// A value with more elements has one entry in [`OVERFLOWS`], and every query reads it.
 const MAX_ENTRIES: usize = 1_000;
@@ -56,8 +56,8 @@ pub(crate) fn is_index_tree(name: &str) -> bool {
 pub(crate) fn entry(term: &IndexTerm, key: &[u8]) -> StoredKey {
     let mut entry = StoredKey::new();
     let term = &term.0[..term.0.len().min(MAX_TERM_BYTES)];
-    RowName::put_key(term, |part| entry.extend_from_slice(part));
-    entry.extend_from_slice(key);
+    RowName::put_key(term, |part| entry.extend_from_slice_copy(part));
+    entry.extend_from_slice_copy(key);
     entry
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn entries(
         }
     })?;
     if entries.len() > MAX_ENTRIES {
-        return Ok(smallvec![entry(&IndexTerm(concat([&OVERFLOWS.start])), key)]);
+        return Ok(Entries::inline([entry(&IndexTerm(concat([&OVERFLOWS.start])), key)]));
     }
     entries.sort_unstable();
     entries.dedup();

@@ -16,7 +16,7 @@ use meridian_types::{RingPosition, RowName, TableId, Token, VnodeId};
 use smallvec::SmallVec;
 
 /// A stored key; keys of up to about 50 bytes stay on the stack.
-pub(crate) type StoredKey = SmallVec<[u8; 64]>;
+pub(crate) type StoredKey = SmallVec<u8, 64>;
 
 pub(crate) const TOKEN_BYTES: usize = 8;
 /// See [`RowName`].
@@ -28,20 +28,14 @@ const NO_TOKEN: DecodeError = DecodeError::Truncated { at: 0, what: "token of a 
 
 #[inline]
 pub(crate) fn concat<const N: usize>(parts: [&[u8]; N]) -> StoredKey {
-    let (mut inline, mut len) = ([0; 64], 0);
-    for part in parts {
-        let Some(room) = inline.get_mut(len..len + part.len()) else {
-            return parts.concat().into();
-        };
-        room.copy_from_slice(part);
-        len += part.len();
-    }
-    StoredKey::from_buf_and_len(inline, len)
+    let mut key = StoredKey::with_capacity(parts.iter().map(|it| it.len()).sum());
+    parts.into_iter().for_each(|part| key.extend_from_slice_copy(part));
+    key
 }
 
 /// Copies a stored key. `clone` copies it byte by byte, which takes five times as long.
 pub(crate) fn copy(stored: &[u8]) -> StoredKey {
-    StoredKey::from_slice(stored)
+    concat([stored])
 }
 
 /// The stored form of a place on the ring.
@@ -50,8 +44,8 @@ pub(crate) fn encode(token: u64, key: &[u8]) -> StoredKey {
         return concat([&token.to_be_bytes(), key, &END_OF_KEY]);
     }
     let mut out = StoredKey::with_capacity(TOKEN_BYTES + key.len() + 2);
-    out.extend_from_slice(&token.to_be_bytes());
-    RowName::put_key(key, |part| out.extend_from_slice(part));
+    out.extend_from_slice_copy(&token.to_be_bytes());
+    RowName::put_key(key, |part| out.extend_from_slice_copy(part));
     out
 }
 
@@ -208,7 +202,7 @@ mod tests {
         ) {
             let with_subkey = |(token, key, subkey): &(u64, Vec<u8>, Vec<u8>)| {
                 let mut stored = encode(*token, key);
-                stored.extend_from_slice(subkey);
+                stored.extend_from_slice_copy(subkey);
                 stored
             };
             prop_assert_eq!(with_subkey(&a).cmp(&with_subkey(&b)), a.cmp(&b));

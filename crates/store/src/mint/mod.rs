@@ -211,7 +211,7 @@ impl Minter {
         (place, delta): (&Place, &Delta),
         now: Millis,
     ) -> Option<Receipt> {
-        let delta = Some(delta).filter(|_| !place.table.is_typed());
+        let delta = (!place.table.is_typed()).then_some(delta);
         self.receipt((id?, place.table.def.id, place.token), (delta, &[]), now)
     }
 

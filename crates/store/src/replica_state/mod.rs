@@ -23,9 +23,9 @@ mod record;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OtherReplicas {
     /// Those of this node's datacenter.
-    pub local: SmallVec<[NodeId; 4]>,
+    pub local: SmallVec<NodeId, 4>,
     /// Those of all datacenters.
-    pub all: SmallVec<[NodeId; 8]>,
+    pub all: SmallVec<NodeId, 8>,
 }
 
 /// A pull that has ended: its rows and then its clock are joined.

@@ -149,7 +149,7 @@ impl Index {
             let found = match self.entries(&key, entry) {
                 Ok(found) if !found.is_empty() => found,
                 Ok(_) if absent_versions(entry, row.entries).any(|dot| !counted.contains(dot)) => {
-                    Entries::from_buf([index::early_renewal(&key)])
+                    Entries::inline([index::early_renewal(&key)])
                 }
                 Err(NotJson) if !counted.contains(entry.dot) => {
                     self.not_json.fetch_add(1, Ordering::Relaxed);

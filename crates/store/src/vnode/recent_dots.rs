@@ -27,7 +27,7 @@ pub(crate) type Place = (KeyspaceId, VnodeId);
 pub(crate) type StoredRow = (TableId, Bytes);
 
 /// The same for a dot. Most keys are inline, because freeing an old block misses the CPU's cache.
-type DotRow = (TableId, SmallVec<[u8; 40]>);
+type DotRow = (TableId, SmallVec<u8, 40>);
 
 /// See the module.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl RecentDots {
         for (actor, counters) in dots.actors() {
             for (first, last) in counters.ranges() {
                 for counter in first..=last {
-                    let row = (table, SmallVec::from_slice(key));
+                    let row = (table, SmallVec::from(key));
                     stripe.note(place, Dot::new(actor, counter), row);
                 }
             }

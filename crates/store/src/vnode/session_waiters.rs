@@ -95,7 +95,7 @@ impl WaitingRoom {
 
     fn enter(&self) -> Option<Room> {
         let more = |taken| (taken < MAX_WAITING).then_some(taken + 1);
-        let entered = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let entered = self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         entered.is_ok().then(|| Room(Arc::clone(&self.taken)))
     }
 }

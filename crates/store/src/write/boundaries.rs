@@ -91,7 +91,7 @@ impl Boundaries<'_> {
                 checkpoints.into_iter().map(Checkpoint::into_boundary).collect(),
                 self.minter.dots(vnode).peek()?,
             );
-            let row = Place { key: StoredKey::from_slice(&stored_key), ..place.clone() };
+            let row = Place { key: StoredKey::from(&stored_key[..]), ..place.clone() };
             let needed = needed.map_err(|it| corrupt(&stored_key, it.to_string()))?;
             missing.extend(needed.into_iter().map(|boundary| (row.clone(), boundary)));
         }

@@ -62,7 +62,7 @@ struct StagedRow {
     place: Place,
     /// The stored row, if it has been read and was worth keeping.
     stored: Option<Row>,
-    deltas: SmallVec<[Delta; 1]>,
+    deltas: SmallVec<Delta, 1>,
 }
 
 /// A row whose change is in the batch.

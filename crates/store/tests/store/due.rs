@@ -552,7 +552,8 @@ fn random_writes_passes_and_crashes_leave_only_what_is_live() {
         for _ in 0..120 {
             let (key, name) = (format!("k{}", below(3)), format!("m{}", below(4)));
             let row = sole.row(if below(2) == 0 { LWW } else { SIBLINGS }, &key);
-            let ttl_ms = Some(500 << below(9)).filter(|_| below(4) > 0);
+            let ttl_ms = 500 << below(9);
+            let ttl_ms = (below(4) > 0).then_some(ttl_ms);
             let deadline = ttl_ms.map(|ms| sole.now.plus(ms));
             match below(40) {
                 0..6 => sole.write(&row, Some(bytes("v")), ttl_ms),

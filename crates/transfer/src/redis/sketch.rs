@@ -38,7 +38,7 @@ fn dense(body: &[u8]) -> Vec<u8> {
         let bits = u32::from_le_bytes([three[0], three[1], three[2], 0]);
         [0, 6, 12, 18].map(|shift| (bits >> shift).to_le_bytes()[0] & 0x3f)
     };
-    body.chunks_exact(3).flat_map(four).collect()
+    body.as_chunks::<3>().0.iter().flat_map(|it| four(it)).collect()
 }
 
 /// Runs: `00llllll` and `01llllll llllllll` of zeros, and `1rrrrrll` of a rank. Each number is stored

@@ -210,8 +210,8 @@ impl Oracle {
             if replica.level() < replicas.len() || replica.loose.iter().any(|l| !l.is_empty()) {
                 return Err(Violation::StillSilent { replica: index });
             }
-            for key in 0..replica.rows.len() {
-                let shown: Vec<Dot> = live(&replica.rows[key]).map(|entry| entry.dot).collect();
+            for (key, row) in replica.rows.iter().enumerate() {
+                let shown: Vec<Dot> = live(row).map(|entry| entry.dot).collect();
                 let wanted = wanted(key, &survivors);
                 if shown != wanted {
                     return Err(Violation::WrongSiblings { replica: index, key, shown, wanted });

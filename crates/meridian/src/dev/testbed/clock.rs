@@ -72,7 +72,7 @@ impl Clock {
     pub(super) async fn drift(self: Arc<Self>, ppm: i64) {
         let mut steps = tokio::time::interval(DRIFT_STEP);
         let mut gained = 0;
-        for tenths in 0_i64.. {
+        for tenths in 0..i64::MAX {
             steps.tick().await;
             let due = tenths.saturating_mul(ppm) / 10;
             // The next step that can be written includes one that could not.

@@ -57,7 +57,7 @@ impl World {
         let mut request = self.request.unwrap_or(Request { plan, answers: 0 });
         request.answers |= bit(by);
         self.observed = self.is_enough(request, laws);
-        self.request = Some(request).filter(|_| !self.observed);
+        self.request = (!self.observed).then_some(request);
         true
     }
 

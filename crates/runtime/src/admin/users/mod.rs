@@ -279,7 +279,7 @@ impl UserAdmin {
     /// The production host's generator is a stream cipher with a seed from the operating system.
     fn random_bytes(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for word in bytes.chunks_exact_mut(8) {
+        for word in bytes.as_chunks_mut::<8>().0 {
             word.copy_from_slice(&self.env.random().to_be_bytes());
         }
         bytes

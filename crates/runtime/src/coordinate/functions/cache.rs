@@ -52,12 +52,9 @@ struct Results {
 
 impl Results {
     fn new(bytes: u64) -> Self {
-        let cache = |bytes: u64, entry_bytes: u64| {
-            let entries = usize::try_from(bytes / entry_bytes).unwrap_or(0).max(1);
-            Cache::with_weighter(entries, bytes, Weight)
-        };
+        let cache = |bytes| Cache::with_weighter(bytes, Weight);
         let large_bytes = if bytes == 0 { 0 } else { LARGE_BYTES };
-        Self { small: cache(bytes, 2 * OVERHEAD), large: cache(large_bytes, MAX_SMALL_BYTES) }
+        Self { small: cache(bytes), large: cache(large_bytes) }
     }
 }
 

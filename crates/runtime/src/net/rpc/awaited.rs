@@ -9,7 +9,7 @@ use super::Rpc;
 
 /// The replicas that owe a request a reply, and when each was asked, in nanoseconds.
 #[derive(Default)]
-pub(crate) struct Awaited(SmallVec<[(NodeId, u64); 2]>);
+pub(crate) struct Awaited(SmallVec<(NodeId, u64), 2>);
 
 impl Awaited {
     /// Starts to measure a message to `node`.

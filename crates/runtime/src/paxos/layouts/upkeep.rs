@@ -33,7 +33,7 @@ const BEGIN_MS: u64 = 5_000;
 impl LayoutChain {
     /// Runs until the node stops.
     pub(crate) async fn maintain(self: Arc<Self>) {
-        for look in 1_u32.. {
+        for look in 1..u32::MAX {
             let has_begun = self.cluster.layouts().of(self.env.dc()).is_some();
             self.env.pause(if has_begun { LOOK_EVERY_MS } else { BEGIN_EVERY_MS }).await;
             let known = self.cluster.layouts().of(self.env.dc()).cloned();

@@ -16,7 +16,7 @@ use super::footprint::keys_of;
 use crate::cluster::TableRef;
 
 /// Most commands have one key, and name at most one element.
-pub(crate) type WantedRows = SmallVec<[WantedRow; 2]>;
+pub(crate) type WantedRows = SmallVec<WantedRow, 2>;
 
 impl Evaluator {
     /// As [`wanted_by`], with what a listener's commands name. A script reveals only its keys.

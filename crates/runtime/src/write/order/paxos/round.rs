@@ -310,7 +310,7 @@ impl SerialOps {
                 };
                 job.answer(answer);
             }
-            batch.seen = Some(last).filter(|_| !batch.jobs.is_empty());
+            batch.seen = (!batch.jobs.is_empty()).then_some(last);
         } else if !batch.refuse_barred(target, &last, snapshot.now)
             && proposal.write.recent.is_empty()
         {

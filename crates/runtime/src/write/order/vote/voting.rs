@@ -17,7 +17,7 @@ use super::sequencer::{Decision, OpenProposal, Sequencer};
 use crate::net::{Awaited, Call, Exchange, Rpc, encode_by};
 
 /// The calls that replicate the groups of a proposal at their levels.
-pub(super) type Puts = SmallVec<[Call; 2]>;
+pub(super) type Puts = SmallVec<Call, 2>;
 
 /// A proposal that waits for its voters. Whatever locks the vnode is left to a step of its shard.
 pub(super) struct Voting {
