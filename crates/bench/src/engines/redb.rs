@@ -4,7 +4,9 @@
 use std::path::Path;
 
 use anyhow::Result;
-use redb::{Database, Durability, ReadableDatabase, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
+};
 
 use crate::engine::{Engine, Settings};
 
