@@ -71,7 +71,9 @@ pub(super) fn replay(
     recovery: &mut Recovery,
 ) -> Result<LogEnd, Error> {
     let by_id: BTreeMap<u32, &Tree> = trees.values().map(|tree| (tree.id(), tree)).collect();
-    let mut target = Replay { state, trees: by_id, last: None, segment: 0, on_damage, recovery };
+    let covered = state.trees.iter().map(|(id, tree)| (*id, tree.covered())).collect();
+    let mut target =
+        Replay { state, trees: by_id, covered, last: None, segment: 0, on_damage, recovery };
     let (readers, mut end) = target.open_segments(fs, dir)?;
     for at in 0..readers.len() {
         let (id, reader) = &readers[at];
@@ -142,6 +144,8 @@ fn flushed(state: &State) -> Seqno {
 struct Replay<'a> {
     state: &'a State,
     trees: BTreeMap<u32, &'a Tree>,
+    /// The last write of each tree that is in its SSTables.
+    covered: BTreeMap<u32, Seqno>,
     last: Option<Seqno>,
     segment: u64,
     on_damage: OnDamage,
@@ -239,7 +243,7 @@ impl Sink for Replay<'_> {
                 }
                 return Err(corrupt(format!("tree {} was never created", op.tree)));
             };
-            if self.state.trees.get(&op.tree).is_some_and(|known| seqno <= known.flushed) {
+            if self.covered.get(&op.tree).is_some_and(|covered| seqno <= *covered) {
                 continue;
             }
             let active = &tree.view().active;

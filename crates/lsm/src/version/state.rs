@@ -15,6 +15,13 @@ pub(crate) struct TreeState {
 }
 
 impl TreeState {
+    /// The last write that its SSTables cover. Earlier versions could flush a batch that was
+    /// numbered after the seal, which only level 0 shows.
+    pub(crate) fn covered(&self) -> Seqno {
+        let young = self.tables.values().filter(|table| table.level == 0);
+        young.map(|table| table.max_seqno).fold(self.flushed, Seqno::max)
+    }
+
     /// Compares how far the tree is flushed with what one of its tables says of that.
     ///
     /// # Errors

@@ -86,3 +86,15 @@ fn a_manifest_of_version_1_opens() {
     drop(db);
     check(&disk);
 }
+
+/// Earlier versions could flush a write without recording that. Here the operand `x` is both in an
+/// SSTable and in the part of the WAL that is replayed, and `y` follows it there.
+#[test]
+fn a_write_that_went_into_a_sealed_memtable_is_not_replayed() {
+    let disk = fixture("write-after-seal");
+    for _ in 0..2 {
+        let (db, _) = crate::common::open(&disk, &["a"]);
+        assert_eq!(db.tree("a").unwrap().get_latest(b"k").unwrap().unwrap(), "x,y,");
+        db.flush().unwrap();
+    }
+}
