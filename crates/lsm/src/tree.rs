@@ -281,7 +281,8 @@ impl Tree {
         Scan::new(self, range, at, Direction::Reverse)
     }
 
-    /// The keys of a range that were written behind `since`, ascending, as of a snapshot.
+    /// The keys of a range that were written after `since`, ascending, as of a snapshot. Since 0,
+    /// that is every stored key.
     #[must_use]
     pub fn changed(&self, range: KeyRange, since: Seqno, at: &Snapshot) -> Changed {
         Changed::new(self, range, since, at)

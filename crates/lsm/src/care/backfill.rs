@@ -6,6 +6,7 @@
 //!
 //! INVARIANT: a key that is written in the meantime has a put above the SSTable when that is
 //! installed. Running jobs do not know of it, and could drop a tombstone or resolve an operand.
+//! The backfill holds its snapshot until then, which keeps the tombstones of those keys.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ pub struct Backfill {
     core: Arc<Core>,
     tree: Tree,
     outputs: Outputs<'static, Arc<Core>>,
-    seqno: Seqno,
+    since: Snapshot,
     /// The newest tombstone that it hides, or 0.
     hidden: Seqno,
     last: Option<Vec<u8>>,
@@ -56,6 +57,7 @@ pub struct Backfilled {
     core: Arc<Core>,
     tree: Tree,
     table: Arc<Table>,
+    since: Snapshot,
     /// As in [`Backfill`].
     hidden: Seqno,
     /// Its entries whose keys were written up to `checked`; `None` if they are too many.
@@ -93,7 +95,7 @@ impl Db {
         let compression = config.bottom_compression.unwrap_or(config.compression);
         let parts = (Cow::Owned(Arc::unwrap_or_clone(config)), Cow::Owned(Version::empty()));
         let outputs = Outputs::with(core.clone(), parts, compression, origin);
-        Backfill { core, tree: tree.clone(), outputs, seqno: since.seqno(), hidden: 0, last: None }
+        Backfill { core, tree: tree.clone(), outputs, since: since.clone(), hidden: 0, last: None }
     }
 }
 
@@ -104,7 +106,7 @@ impl Backfill {
     /// # Errors
     /// The disk failed.
     pub fn hide_tombstones(&mut self, deleted_at: Seqno) -> Result<bool, Error> {
-        let is_due = self.hidden < deleted_at && deleted_at < self.seqno;
+        let is_due = self.hidden < deleted_at && deleted_at < self.since.seqno();
         if is_due && self.core.sink(&self.tree, deleted_at)? {
             self.hidden = deleted_at;
         }
@@ -118,7 +120,7 @@ impl Backfill {
     /// The keys do not ascend, or the disk failed. The SSTable must then be dropped.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         check_next(&mut self.last, key, value)?;
-        self.outputs.add(key, pack(self.seqno, ValueKind::Put), value)
+        self.outputs.add(key, pack(self.since.seqno(), ValueKind::Put), value)
     }
 
     /// Whether it has the size of the database's other SSTables.
@@ -137,9 +139,10 @@ impl Backfill {
             core: self.core.clone(),
             tree: self.tree.clone(),
             table,
+            since: self.since.clone(),
             hidden: self.hidden,
             overwritten: Some(BTreeMap::new()),
-            checked: self.seqno,
+            checked: self.since.seqno(),
             needs: self.core.shared.visible(),
             may_be_installed: false,
         }))
@@ -249,6 +252,10 @@ impl Backfilled {
     /// The deepest level with room for the SSTable above the tombstones that it hides, unless a
     /// newer version may lie below that.
     fn level(&self, running: &[Claim]) -> Option<usize> {
+        // `Db::drop_files` has run since it was begun, and may have dropped tombstones of its keys.
+        if self.tree.kept_views().of(self.since.seqno()).is_some() {
+            return None;
+        }
         let is_overwritten = !self.overwritten.as_ref()?.is_empty();
         let (own, version) = (&self.table.record, self.tree.view().version.clone());
         let count = |tree: &Tree| tree.view().version.levels().iter().map(Vec::len).sum::<usize>();

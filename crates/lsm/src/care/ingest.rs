@@ -164,10 +164,13 @@ pub(super) fn place(
     core.note_ahead(&manifest, tree.id(), &records)?;
     let in_tables: u64 = records.iter().map(|record| record.bytes).sum();
     let apart = written_bytes(tables) - in_tables;
+    if let Some(cache) = tree.row_cache() {
+        cache.fence(records.iter().map(|record| record.max_seqno).max().unwrap_or(0));
+    }
     replace_version(core, tree, &mut manifest, changes, &[], &added)
         .inspect_err(|cause| forsake(tables, cause))?;
     tree.enrollment().ingested();
-    let _retried_by_next_flush = core.note(&manifest);
+    let _retried = core.note(&manifest);
     let counters = tree.counters();
     added.iter().for_each(|(level, table)| counters.ingested(*level, table.record.bytes));
     counters.ingested(added.first().map_or(0, |(level, _)| *level), apart);

@@ -3,7 +3,7 @@
 //! The snapshots cut the seqnos into stripes; two versions of a key in one stripe look the same to
 //! everybody, so of each stripe only the newest value or tombstone is kept, with the operands
 //! above it merged into it. What is dropped beyond that:
-//! - a tombstone beneath which there is nothing, here or further down;
+//! - a tombstone that every snapshot sees, with nothing beneath it here or further down;
 //! - a value that the compaction filter removes and no snapshot sees;
 //! - in a purge, a key that other tables make needless.
 //!
@@ -112,8 +112,11 @@ impl Stream<'_> {
         for (at, stripe) in stripes.into_iter().enumerate() {
             self.resolve(&key, stripe, bottom && at == oldest, &mut kept);
         }
-        let is_tombstone = |kept: &Kept| kind_of(kept.0) == ValueKind::Delete;
-        while bottom && kept.last().is_some_and(is_tombstone) {
+        // A backfill from an older snapshot must still find the tombstone.
+        let is_needless = |(tag, _): &Kept| {
+            kind_of(*tag) == ValueKind::Delete && self.stripe_of(seqno_of(*tag)) == 0
+        };
+        while bottom && kept.last().is_some_and(is_needless) {
             kept.pop();
         }
         self.filter(&key, bottom, &mut kept)?;

@@ -32,7 +32,8 @@ pub struct Changed {
     /// An error: told at the next step, and then there is nothing more.
     merged: Result<MergeIter, Option<Error>>,
     end: Bound<Bytes>,
-    since: Seqno,
+    /// The lowest seqno that is listed.
+    first: Seqno,
     at: Seqno,
     /// The key that was come to last.
     key: Vec<u8>,
@@ -42,20 +43,22 @@ pub struct Changed {
 
 impl std::fmt::Debug for Changed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { since, at, .. } = self;
-        f.debug_struct("Changed").field("since", since).field("at", at).finish_non_exhaustive()
+        let Self { first, at, .. } = self;
+        f.debug_struct("Changed").field("first", first).field("at", at).finish_non_exhaustive()
     }
 }
 
 impl Changed {
     pub(crate) fn new(tree: &Tree, (start, end): KeyRange, since: Seqno, at: &Snapshot) -> Self {
-        let (sources, at) = (tree.view_at(at).younger(&start, &end, since, at), at.seqno());
+        // A backfill into a new database has the seqno 0.
+        let first = if since == 0 { 0 } else { since.saturating_add(1) };
+        let (sources, at) = (tree.view_at(at).younger(&start, &end, first, at), at.seqno());
         let direction = Direction::Forward;
         let merged = MergeIter::new(sources, direction, beginning(&start, direction));
         Self {
             merged: merged.map_err(Some),
             end,
-            since,
+            first,
             at,
             key: Vec::new(),
             is_told: false,
@@ -100,7 +103,7 @@ impl Changed {
             let tag = merged.tag();
             let written = seqno_of(tag);
             merged.advance()?;
-            if !self.is_told && written > self.since && written <= self.at {
+            if !self.is_told && (self.first..=self.at).contains(&written) {
                 self.is_told = true;
                 self.deleted_at = (kind_of(tag) == ValueKind::Delete).then_some(written);
                 return Ok(Looked::Changed(Bytes::copy_from_slice(&self.key)));
@@ -111,12 +114,12 @@ impl Changed {
 }
 
 impl View {
-    /// The sources that may hold something in a range that was written behind `since` and is visible at `at`.
+    /// The sources that may hold something in a range that was written from `first` on, up to the snapshot.
     fn younger(
         &self,
         start: &Bound<Bytes>,
         end: &Bound<Bytes>,
-        since: Seqno,
+        first: Seqno,
         snapshot: &Snapshot,
     ) -> Vec<Source> {
         let at = snapshot.seqno();
@@ -124,7 +127,7 @@ impl View {
         let range = Reach::new(start, end, Direction::Forward, self.prefix_rule);
         let is_young = |table: &&Arc<Table>| {
             let record = &table.record;
-            record.max_seqno > since && record.min_seqno <= at && range.may_be_in(table)
+            record.max_seqno >= first && record.min_seqno <= at && range.may_be_in(table)
         };
         let memtables = std::iter::once(&self.active).chain(&self.sealed);
         let memtables = memtables.filter(|memtable| memtable.entries() > 0);
@@ -134,14 +137,14 @@ impl View {
             let tables = if level == 0 { tables } else { range.touched(tables) };
             let young = tables.iter().filter(is_young).cloned();
             if level == 0 {
-                let cursors = young.map(|it| TableCursor::with(it, caching).written_after(since));
+                let cursors = young.map(|it| TableCursor::with(it, caching).written_from(first));
                 sources.extend(cursors.map(Source::Table));
                 continue;
             }
             let young: Vec<_> = young.collect();
             if !young.is_empty() {
                 let cursor = LevelCursor::new(Disjoint::Chosen(young), caching);
-                sources.push(Source::Level(cursor.written_after(since)));
+                sources.push(Source::Level(cursor.written_from(first)));
             }
         }
         sources

@@ -53,9 +53,9 @@ impl TableCursor {
         Self { table, leaf, keeps_blocks, ahead, max_age, at: 0, block: None, spare: Vec::new() }
     }
 
-    /// Lets forward moves skip blocks that have no entry after `since`. Older entries may still come.
-    pub(crate) fn written_after(self, since: Seqno) -> Self {
-        let max_age = Age::of(self.table.record.max_seqno.saturating_sub(since).saturating_sub(1));
+    /// Lets forward moves skip blocks that have no entry from `first` on. Older entries may still come.
+    pub(crate) fn written_from(self, first: Seqno) -> Self {
+        let max_age = Age::of(self.table.record.max_seqno.saturating_sub(first));
         Self { max_age, ..self }
     }
 
@@ -231,19 +231,19 @@ impl std::ops::Deref for Disjoint {
 pub(crate) struct LevelCursor {
     tables: Disjoint,
     caching: Caching,
-    since: Option<Seqno>,
+    first: Option<Seqno>,
     at: usize,
     table: Option<TableCursor>,
 }
 
 impl LevelCursor {
     pub(crate) const fn new(tables: Disjoint, caching: Caching) -> Self {
-        Self { tables, caching, since: None, at: 0, table: None }
+        Self { tables, caching, first: None, at: 0, table: None }
     }
 
-    /// As [`TableCursor::written_after`].
-    pub(crate) fn written_after(self, since: Seqno) -> Self {
-        Self { since: Some(since), ..self }
+    /// As [`TableCursor::written_from`].
+    pub(crate) fn written_from(self, first: Seqno) -> Self {
+        Self { first: Some(first), ..self }
     }
 
     pub(crate) const fn valid(&self) -> bool {
@@ -280,8 +280,8 @@ impl LevelCursor {
         self.table = None;
         if let Some(table) = self.tables.get(at) {
             let mut cursor = TableCursor::with(table.clone(), self.caching);
-            if let Some(since) = self.since {
-                cursor = cursor.written_after(since);
+            if let Some(first) = self.first {
+                cursor = cursor.written_from(first);
             }
             cursor.go(to)?;
             self.table = Some(cursor).filter(TableCursor::valid);

@@ -250,7 +250,7 @@ proptest! {
                 list[split..].iter().take_while(|(k, ..)| *k == probe).cloned().collect();
             prop_assert_eq!(seen, wanted);
             // A search for recent writes skips none of them.
-            let mut recent = TableCursor::new(table.clone(), true).written_after(at);
+            let mut recent = TableCursor::new(table.clone(), true).written_from(at.saturating_add(1));
             recent.go(Position::AtOrBehind(&probe, u64::MAX)).unwrap();
             for entry in list.iter().filter(|(k, tag, _)| *k >= probe && *tag > seek_tag(at)) {
                 while recent.valid() && recent.tag() <= seek_tag(at) {

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_lsm::{Backfilled, Db, DbOptions, Error, Tree, WriteBatch};
+use meridian_lsm::{Backfilled, Db, DbOptions, Error, Looked, Tree, WriteBatch};
 use meridian_vfs::{CrashChoice, Fs, MemFs};
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -208,4 +208,62 @@ fn backfills_above_older_data_are_installed_together_and_not_merged() {
     let levels = Vec::from_iter(db.stats().trees[0].levels.iter().map(|level| level.tables));
     assert_eq!(levels[5..], [2, 1]);
     assert_eq!(tree.scan((Bound::Unbounded, Bound::Unbounded), &db.snapshot()).count(), 1_200);
+}
+
+/// A database whose first tree uses the row cache.
+fn open_cached() -> (Db, Tree) {
+    let (db, _) = open_small(&disk(&MemFs::new())).unwrap();
+    let tree = trees(&db).remove(0);
+    db.set_row_cache_bytes(1 << 20);
+    db.cache_rows(&tree, |_| Some(1)).unwrap();
+    (db, tree)
+}
+
+#[test]
+fn an_older_snapshot_neither_hides_backfilled_keys_nor_sees_them() {
+    let (db, tree) = open_cached();
+    let older = db.snapshot();
+    db.write(batch(&trees(&db), &[Write::Delete(1, 0)])).unwrap();
+    assert!(written(&db, &tree, &["a", "a\x01", "b"]).unwrap().install().unwrap());
+    let group = || (Bound::Excluded(Bytes::from("a")), Bound::Excluded(Bytes::from("b")));
+    assert_eq!(tree.get(b"a", &older).unwrap(), None);
+    assert_eq!(tree.scan_cached(group(), &older).count(), 0);
+    assert_eq!(tree.get_latest(b"a").unwrap().unwrap(), VALUE);
+    assert_eq!(tree.scan_cached(group(), &db.snapshot()).count(), 1);
+    assert_eq!(tree.get_latest(b"b").unwrap().unwrap(), VALUE);
+    assert_eq!(tree.get(b"b", &older).unwrap(), None);
+}
+
+#[test]
+fn a_key_that_is_deleted_meanwhile_stays_deleted() {
+    let removals: [fn(&Db, &Tree); 3] = [
+        |db, _| db.flush().unwrap(),
+        |db, _| db.compact("a").unwrap(),
+        |db, tree| {
+            db.flush().unwrap();
+            db.drop_files(tree, &(Bound::Unbounded, Bound::Unbounded)).unwrap();
+        },
+    ];
+    // The operand 0 clears the value.
+    for delete in [Write::Delete(0, 0), Write::Merge(0, 0, 0)] {
+        for remove_tombstone in removals {
+            let (db, tree) = open_cached();
+            let mut file = written(&db, &tree, &[key(0)]).unwrap();
+            db.write(batch(&trees(&db), std::slice::from_ref(&delete))).unwrap();
+            remove_tombstone(&db, &tree);
+            assert!(!file.install().unwrap());
+            assert_eq!(tree.get_latest(&key(0)).unwrap(), None);
+        }
+    }
+}
+
+#[test]
+fn keys_that_are_backfilled_before_the_first_write_are_listed() {
+    let (db, tree) = open_cached();
+    assert!(written(&db, &tree, &["a"]).unwrap().install().unwrap());
+    let list = || tree.changed((Bound::Unbounded, Bound::Unbounded), 0, &db.snapshot());
+    assert_eq!(list().look(&mut 10).unwrap(), Looked::Changed("a".into()));
+    db.write(batch(&trees(&db), &[Write::Put(0, 0, vec![0; 5_000])])).unwrap();
+    db.compact("a").unwrap();
+    assert_eq!(list().look(&mut 10).unwrap(), Looked::Changed("a".into()));
 }
