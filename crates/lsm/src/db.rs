@@ -18,7 +18,6 @@ use crate::compaction::limiter::Limiter;
 use crate::error::Error;
 use crate::jobs::Jobs;
 use crate::key::Seqno;
-use crate::memtable::Memtable;
 use crate::options::{Compaction, DbOptions, MAX_TREES, RateLimit, Tiers, TreeConfig};
 use crate::read::snapshot::Snapshot;
 use crate::recovery::Recovery;
@@ -26,11 +25,10 @@ use crate::stats::{self, DbStats};
 use crate::table::cache::BlockCache;
 use crate::table::metadata::Origin;
 use crate::table::reader::{Garbage, Table};
-use crate::tree::{Shared, Tree, View};
+use crate::tree::{Shared, Tree};
 use crate::version::edit::{Change, TableRecord, TreeRecord};
 use crate::version::levels::Version;
 use crate::version::manifest::Manifest;
-use crate::version::trees;
 
 /// The state behind every [`Db`] handle. Lock order: manifest, trees, then those of the log.
 pub(crate) struct Core {
@@ -94,7 +92,7 @@ impl Db {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for settings out of range, or another merge operator than the
-    /// tree was created with.
+    /// tree was created with. After a failure of the disk the tree may exist; repeat the call.
     pub fn create_tree(&self, config: TreeConfig) -> Result<Tree, Error> {
         let name = config.name.clone();
         self.create_trees(vec![config])?;
@@ -132,19 +130,19 @@ impl Db {
         }
         if !changes.is_empty() {
             self.core.commit_edit(&mut manifest, &changes)?;
-            self.core.unnoted.store(true, Ordering::Relaxed);
+            self.core.note_is_due();
         }
         for (tree, config) in configured {
             tree.configure(config);
             self.core.jobs.notify();
         }
-        self.core.note_if_asked(&manifest)?;
+        let noted = self.core.note(&manifest);
         let mut trees = self.core.trees.write();
         for (id, config) in created {
             let tree = Tree::new(id, config, Version::empty(), self.core.shared.clone());
             trees.insert(tree.name().to_owned(), tree);
         }
-        Ok(())
+        noted
     }
 
     /// The tree of this name.
@@ -182,7 +180,8 @@ impl Db {
         let version = tree.view().version.clone();
         version.tables().for_each(|table| self.core.garbage.obsolete(table.record.id));
         self.core.dropped.fetch_max(self.core.shared.visible(), Ordering::Relaxed);
-        let noted = self.core.note(&manifest);
+        self.core.note_is_due();
+        let noted = self.core.note_if_room(&manifest);
         self.core.forget(&tree);
         noted
     }
@@ -405,66 +404,6 @@ impl Core {
         })
     }
 
-    /// Seals a tree's active memtable; under the commit lock.
-    pub(crate) fn seal(&self, tree: &Tree, last: Seqno) {
-        tree.seal(last);
-        self.log.end_segment_soon();
-        self.sealed.fetch_add(1, Ordering::AcqRel);
-        self.jobs.notify();
-    }
-
-    /// Seals the largest memtable when all together are too large and nothing is sealed yet; under
-    /// the commit lock.
-    pub(crate) fn relieve(&self, last: Seqno) {
-        let total = self.shared.supply.allocated();
-        if total <= self.options.memtable_total_bytes || self.sealed.load(Ordering::Acquire) > 0 {
-            return;
-        }
-        // The guard must not be held while sealing: that takes the jobs' lock.
-        let largest = {
-            let trees = self.trees.read();
-            trees.values().max_by_key(|tree| tree.view().active.bytes()).cloned()
-        };
-        if let Some(largest) = largest {
-            self.seal(&largest, last);
-        }
-    }
-
-    /// Writes down what no table says: behind an edit, and before anything relies on it.
-    pub(crate) fn note(&self, manifest: &Manifest) -> Result<(), Error> {
-        self.unnoted.store(true, Ordering::Relaxed);
-        self.note_if_asked(manifest)
-    }
-
-    /// Writes down tables that the next edit adds. Without it the note is wrong, and written anew
-    /// later.
-    pub(crate) fn note_ahead(
-        &self,
-        manifest: &Manifest,
-        tree: u32,
-        tables: &[TableRecord],
-    ) -> Result<(), Error> {
-        self.unnoted.store(true, Ordering::Relaxed);
-        let dropped = self.dropped.load(Ordering::Relaxed);
-        let mut changes = trees::changes(manifest.state(), dropped, &self.garbage.tables());
-        changes.extend(tables.iter().map(|it| Change::MoveTable {
-            tree,
-            table: it.id,
-            level: it.level,
-        }));
-        trees::write_changes(&*self.fs, &self.dir, &changes)
-    }
-
-    pub(crate) fn note_if_asked(&self, manifest: &Manifest) -> Result<(), Error> {
-        if self.unnoted.load(Ordering::Relaxed) {
-            let obsolete = self.garbage.tables();
-            let dropped = self.dropped.load(Ordering::Relaxed);
-            trees::write(&*self.fs, &self.dir, manifest.state(), dropped, &obsolete)?;
-            self.unnoted.store(false, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
     /// What a table of the tree that is begun now says of itself; the caller knows the rest.
     pub(crate) fn origin(&self, tree: &Tree) -> Origin {
         // Under the lock: an edit and what it makes obsolete are one.
@@ -487,22 +426,6 @@ impl Core {
 
     pub(crate) fn open_table(&self, record: TableRecord) -> Result<Table, Error> {
         Table::open(&*self.fs, &self.dir, record, self.cache.clone(), self.garbage.clone())
-    }
-
-    /// Empties a dropped tree's view; its files go when the last reader is done. Under the
-    /// manifest lock.
-    fn forget(&self, tree: &Tree) {
-        let view = tree.view().clone();
-        view.version.tables().for_each(|table| table.mark_obsolete());
-        view.version.blobs().values().for_each(|used| used.file.mark_obsolete());
-        let mut sealed = 0;
-        let empty = Arc::new(Memtable::new(self.shared.supply.clone()));
-        tree.update(|view| {
-            sealed = view.sealed.len();
-            let version = Arc::new(Version::empty());
-            View { active: empty.clone(), sealed: Vec::new(), version, prefix_rule: None }
-        });
-        self.sealed.fetch_sub(sealed, Ordering::AcqRel);
     }
 }
 

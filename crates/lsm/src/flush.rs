@@ -98,9 +98,9 @@ fn install(
     core.sealed.fetch_sub(1, Ordering::AcqRel);
     if outputs.is_empty() {
         // No table says how far the flush came. Noted before the log lets go.
-        core.unnoted.store(true, Ordering::Relaxed);
+        core.note_is_due();
     }
-    core.note_if_asked(&manifest)
+    core.note_if_room(&manifest)
 }
 
 /// Lets go of tables that an edit did not take for want of room. After any other error the

@@ -203,9 +203,7 @@ impl Core {
         if tree.is_dropped() {
             return Err(Error::TreeDropped { tree: tree.name().to_owned() });
         }
-        if !tree.view().active.is_unused() {
-            self.seal(tree, queue.last());
-        }
+        self.seal(tree, queue.last());
         Ok(self.push_empty(queue, &nothing)?.seqno())
     }
 }

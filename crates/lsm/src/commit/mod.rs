@@ -23,17 +23,13 @@
 //! there are always more, a hand-over between writers costs what one to the WAL thread costs, and
 //! callbacks ([`settle::OnSettled`]) have nobody to lead for them.
 
-use std::sync::Arc;
-
-use smallvec::SmallVec;
-
 use crate::batch::{WriteBatch, decode_op};
 use crate::coding::Decoder;
 use crate::db::Core;
 use crate::error::Error;
 use crate::key::Seqno;
-use crate::memtable::Memtable;
 use crate::options::MAX_OPERAND_CHAIN;
+use crate::seal::Targets;
 use crate::sync::MutexGuard;
 use crate::tree::Tree;
 use queue::CommitQueue;
@@ -89,8 +85,6 @@ impl Drop for InFlight<'_> {
     }
 }
 
-type Targets = SmallVec<(u32, Arc<Memtable>), 2>;
-
 impl Core {
     /// Steps 1 to 3 (and, without a WAL thread, 4).
     pub(crate) fn write(&self, batch: &WriteBatch) -> Result<Commit, Error> {
@@ -105,16 +99,11 @@ impl Core {
             }
         }
         self.admit(batch.trees(), batch.bytes())?;
-        let mut targets = Targets::new();
         let mut queue = self.log.queue_with(|wait| self.fs.blocking(wait))?;
         if let Some(gone) = batch.trees().iter().find(|tree| tree.is_dropped()) {
             return Err(Error::TreeDropped { tree: gone.name().to_owned() });
         }
-        let segment = self.log.segment();
-        for tree in batch.trees() {
-            targets.push((tree.id(), self.active(tree, queue.last(), segment)));
-        }
-        self.relieve(queue.last());
+        let targets = self.targets(batch.trees(), queue.last());
         let commit = queue.push(batch);
         let mut flight = InFlight { core: self, done: false };
         self.log.unlock(queue)?;
@@ -139,17 +128,6 @@ impl Core {
         self.publish(commit)?;
         flight.done = true;
         Ok(commit)
-    }
-
-    /// The memtable that a batch numbered next goes into; under the commit lock.
-    fn active(&self, tree: &Tree, last: Seqno, segment: u64) -> Arc<Memtable> {
-        let mut active = tree.view().active.clone();
-        if active.written_bytes() >= tree.config_ref().memtable_bytes {
-            self.seal(tree, last);
-            active = tree.view().active.clone();
-        }
-        active.note_segment(segment);
-        active
     }
 
     /// Shows a batch that is in its memtables, once all before it are.

@@ -189,13 +189,13 @@ fn exchange(
     let added: Vec<_> = outputs.iter().map(|table| (level, table.clone())).collect();
     replace_version(core, tree, &mut manifest, changes, &removed, &added)
         .inspect_err(|cause| forsake(outputs, cause))?;
-    if outputs.is_empty() {
-        // No table says that these are replaced: they stay until that is written down.
-        removed.iter().for_each(|table| core.garbage.obsolete(*table));
-        core.note(&manifest)?;
-    }
     inputs.iter().for_each(|table| table.mark_obsolete());
-    Ok(())
+    if !outputs.is_empty() {
+        return Ok(());
+    }
+    // No table says that the inputs are replaced.
+    core.note_is_due();
+    core.note_if_room(&manifest)
 }
 
 fn move_tables(core: &Core, tree: &Tree, tables: &[Arc<Table>], level: usize) -> Result<(), Error> {

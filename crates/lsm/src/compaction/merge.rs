@@ -143,7 +143,8 @@ impl Merge {
         }
         let outputs: Vec<Arc<Table>> =
             std::mem::take(&mut parts.outputs).into_iter().flatten().collect();
-        match parts.failure.take() {
+        // The failure stays, so that no worker takes one of the remaining parts.
+        match parts.failure.clone() {
             None => Ok(outputs),
             Some(cause) => {
                 outputs.iter().for_each(|table| table.forsake());

@@ -6,6 +6,8 @@ mod samples;
 mod sink;
 mod stall;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -322,12 +324,14 @@ impl Core {
 
     fn remove_garbage(&self) -> Result<(), Error> {
         let files = self.garbage.take();
-        let removed = self.remove_files(&files);
+        let note = || self.note_if_room(&self.manifest.lock());
+        let removed = note().and_then(|()| self.remove_files(&files));
         match removed {
             Ok(()) => self.garbage.gone(&files),
             Err(_) => files.into_iter().for_each(|file| self.garbage.put(file)),
         }
-        removed
+        // The removal may have made room for the note.
+        removed.and_then(|()| note())
     }
 
     /// Removes files that nobody needs. One that was never there is gone as well.
@@ -373,9 +377,7 @@ impl Core {
         let trees: Vec<Tree> = self.trees.read().values().cloned().collect();
         let last = {
             let queue = self.log.queue()?;
-            for tree in trees.iter().filter(|tree| !tree.view().active.is_unused()) {
-                self.seal(tree, queue.last());
-            }
+            trees.iter().for_each(|tree| self.seal(tree, queue.last()));
             queue.last()
         };
         // Everything in the segments before is in tables at the end: they go.

@@ -47,7 +47,7 @@ impl Core {
         // In this order, because a flush may end in between.
         let is_sealed = tree.view().sealed.iter().any(|it| it.sealed_at() >= through);
         if !is_sealed && !self.is_flushed(tree, through) {
-            self.seal_where(|it| it.id() == tree.id() && !it.view().active.is_unused())?;
+            self.seal_where(|it| it.id() == tree.id())?;
         }
         let earlier = self.jobs.running.lock().sinking.get(&tree.id()).map(|it| it.through);
         let is_new = earlier.is_none_or(|earlier| self.is_sunk(tree, earlier));

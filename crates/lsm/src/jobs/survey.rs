@@ -119,7 +119,7 @@ impl Core {
             survey.memtables.insert(tree.id(), estimate);
         }
         survey.has_deleted |= !due.is_empty();
-        self.seal_where(|tree| due.contains(&tree.id()) && !tree.view().active.is_unused())?;
+        self.seal_where(|tree| due.contains(&tree.id()))?;
         // The WAL has a copy of recently written data, which any tree's memtable can keep on disk.
         if survey.has_deleted && is_worthwhile(Compaction::default(), self.wal_bytes()?, total) {
             self.log.rotate()?;
