@@ -182,7 +182,7 @@ impl Db {
         self.core.dropped.fetch_max(self.core.shared.visible(), Ordering::Relaxed);
         self.core.note_is_due();
         let noted = self.core.note_if_room(&manifest);
-        self.core.forget(&tree);
+        self.core.log.guarded(|| self.core.forget(&tree));
         noted
     }
 

@@ -11,18 +11,24 @@ use crate::compaction::execute::{Target, write_tables, written_bytes};
 use crate::compaction::stream::{Filter, Stream};
 use crate::db::Core;
 use crate::error::Error;
+use crate::key::Seqno;
 use crate::memtable::{MemCursor, Memtable};
 use crate::read::merge_iter::{Direction, MergeIter, Position, Source};
 use crate::table::metadata::Origin;
 use crate::table::reader::Table;
 use crate::tree::{Tree, View};
 use crate::version::blobs::BlobChange;
-use crate::version::edit::{Change, TableTimes};
+use crate::version::edit::{Change, TableRecord, TableTimes};
 use crate::wal::segment;
 
 /// Flushes the oldest sealed memtable of `tree`, if there is one. Nobody else flushes the tree
 /// meanwhile.
 pub(crate) fn flush(core: &Core, tree: &Tree) -> Result<(), Error> {
+    core.log.guarded(|| flush_oldest(core, tree))?;
+    trim_log(core)
+}
+
+fn flush_oldest(core: &Core, tree: &Tree) -> Result<(), Error> {
     let view = tree.view().clone();
     let Some(memtable) = view.sealed.last() else { return Ok(()) };
     let sealed_at = memtable.sealed_at();
@@ -63,7 +69,7 @@ pub(crate) fn flush(core: &Core, tree: &Tree) -> Result<(), Error> {
     let written = written_bytes(&outputs);
     install(core, tree, memtable, &outputs)?;
     tree.counters().flushed(written);
-    trim_log(core)
+    Ok(())
 }
 
 fn install(
@@ -78,6 +84,7 @@ fn install(
         outputs.iter().for_each(|table| table.forsake());
         return Ok(());
     }
+    check_order(manifest.state().trees[&id].flushed, memtable, outputs);
     let adds = outputs.iter();
     let mut changes: Vec<Change> =
         adds.map(|table| Change::AddTable { tree: id, table: table.record.clone() }).collect();
@@ -85,7 +92,7 @@ fn install(
     let added: Vec<_> = outputs.iter().map(|table| (0, table.clone())).collect();
     let before = tree.view().version.clone();
     let after = Arc::new(before.with(&[], &added));
-    debug_assert_eq!(after.check(), Ok(()));
+    assert_eq!(after.check(), Ok(()));
     let blobs = BlobChange::between(&before, &after);
     let changes = blobs.around(id, changes);
     core.commit_edit(&mut manifest, &changes).inspect_err(|cause| forsake(outputs, cause))?;
@@ -96,11 +103,24 @@ fn install(
     });
     blobs.done();
     core.sealed.fetch_sub(1, Ordering::AcqRel);
+    core.check_sealed();
     if outputs.is_empty() {
         // No table says how far the flush came. Noted before the log lets go.
         core.note_is_due();
     }
     core.note_if_room(&manifest)
+}
+
+/// A replay skips exactly the writes up to the last seal that was flushed.
+fn check_order(flushed: Seqno, memtable: &Memtable, outputs: &[Arc<Table>]) {
+    let (first, seal) = (memtable.first(), memtable.sealed_at());
+    assert!(flushed < first, "a memtable from {first} on is flushed after one up to {flushed}");
+    for TableRecord { min_seqno, max_seqno, .. } in outputs.iter().map(|table| &table.record) {
+        assert!(
+            first <= *min_seqno && *max_seqno <= seal,
+            "the memtable of writes {first} to {seal} has writes {min_seqno} to {max_seqno}"
+        );
+    }
 }
 
 /// Lets go of tables that an edit did not take for want of room. After any other error the
@@ -116,10 +136,12 @@ pub(crate) fn trim_log(core: &Core) -> Result<(), Error> {
     // Read first: whatever is written to a memtable from now on is in this segment or a later one.
     let mut floor = core.log.segment();
     let last = core.log.durable();
+    let mut unflushed = Seqno::MAX;
     for tree in core.trees.read().values() {
         let view = tree.view();
         for memtable in view.sealed.iter().chain([&view.active]) {
             floor = floor.min(memtable.wal_floor());
+            unflushed = unflushed.min(memtable.first());
         }
     }
     let mut manifest = core.manifest.lock();
@@ -127,6 +149,10 @@ pub(crate) fn trim_log(core: &Core) -> Result<(), Error> {
     if floor <= known {
         return Ok(());
     }
+    core.log.guarded(|| {
+        let removed = core.log.ends.take_below(floor).unwrap_or(0);
+        assert!(removed < unflushed, "the WAL goes up to {removed}, but {unflushed} is unflushed");
+    });
     core.commit_edit(&mut manifest, &[Change::WalFloor { segment: floor, last }])?;
     drop(manifest);
     for id in known..floor {

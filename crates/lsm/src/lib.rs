@@ -21,6 +21,8 @@
 //! - corruption is an error that names file and offset, never a missing or a wrong value;
 //! - a failed write or sync of log or manifest stops all writes: it is never tried again as if it
 //!   had worked; only a full disk passes, for its append wrote nothing that anything relies on;
+//! - assertions that protect data are on in every build, and a panic in a write, flush or compaction
+//!   stops all writes;
 //! - the database owns no threads and no clock; [`Workers`] brings both.
 
 #![deny(missing_docs)]
@@ -67,7 +69,7 @@ pub use care::repair::{RepairReport, RepairedTree, SetAside, repair};
 pub use care::verify::VerifyProgress;
 pub use commit::Commit;
 pub use commit::driver::{LogDriver, Unsynced};
-pub use commit::log::WalStats;
+pub use commit::tail::WalStats;
 pub use db::Db;
 pub use error::Error;
 pub use key::Seqno;

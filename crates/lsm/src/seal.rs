@@ -32,10 +32,12 @@ impl Core {
                 self.seal(tree, last);
                 active = tree.view().active.clone();
             }
-            active.note_segment(segment);
+            active.note_batch(last + 1, segment);
             (tree.id(), active)
         };
-        trees.iter().map(target).collect()
+        let targets: Targets = trees.iter().map(target).collect();
+        assert!(targets.iter().all(|(_, it)| it.sealed_at() == 0), "a write has a sealed target");
+        targets
     }
 
     /// Seals a tree's active memtable, unless it is unused, as that of a dropped tree is. The
@@ -85,5 +87,16 @@ impl Core {
         view.version.blobs().values().for_each(|used| used.file.mark_obsolete());
         drop(view);
         self.jobs.notify();
+        self.check_sealed();
+    }
+
+    /// Asserts that the count is that of the trees. The caller holds the manifest lock.
+    pub(crate) fn check_sealed(&self) {
+        let (counted, found) = {
+            let (trees, _queue) = (self.trees.read(), self.log.hold_writers());
+            let found: usize = trees.values().map(|tree| tree.view().sealed.len()).sum();
+            (self.sealed.load(Ordering::Acquire), found)
+        };
+        assert_eq!(counted, found, "the count of sealed memtables is wrong");
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::commit::log::WalStats;
+use crate::commit::tail::WalStats;
 use crate::db::Core;
 use crate::options::LEVELS;
 use crate::table::cache::CacheStats;

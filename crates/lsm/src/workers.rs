@@ -7,14 +7,12 @@
     reason = "the driver of the engine: threads and the clock of the sync interval live here"
 )]
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::db::{Core, Db};
-use crate::error::Error;
 use crate::options::SyncPolicy;
 
 /// How long writes that no caller waits for may stay in the WAL buffer. Long enough that a busy
@@ -123,12 +121,7 @@ impl Drop for Workers {
 
 /// Runs the body of a thread. Without that thread, writes could silently stay unsynced or unflushed.
 fn poison_on_panic(core: &Core, body: impl FnOnce(&Core)) {
-    let Err(panic) = catch_unwind(AssertUnwindSafe(|| body(core))) else { return };
-    let message = panic.downcast_ref::<String>().map(String::as_str);
-    let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-    let thread = std::thread::current();
-    let cause = format!("thread `{}` panicked: {message}", thread.name().unwrap_or_default());
-    core.log.poison(Error::Poisoned { file: core.dir.clone(), cause });
+    core.log.guarded(|| body(core));
 }
 
 /// A thread for flushes and compactions.

@@ -198,12 +198,13 @@ impl Core {
     /// Numbers nothing: seals the tree's memtable, and returns a seqno that no write has, above
     /// all in the sealed memtable and below all in the next one. Durable with the log's next sync.
     pub(super) fn number_nothing(&self, tree: &Tree) -> Result<Seqno, Error> {
-        let nothing = WriteBatch::nothing();
-        let queue = self.log.queue()?;
-        if tree.is_dropped() {
-            return Err(Error::TreeDropped { tree: tree.name().to_owned() });
-        }
-        self.seal(tree, queue.last());
-        Ok(self.push_empty(queue, &nothing)?.seqno())
+        self.log.guarded(|| {
+            let queue = self.log.queue()?;
+            if tree.is_dropped() {
+                return Err(Error::TreeDropped { tree: tree.name().to_owned() });
+            }
+            self.seal(tree, queue.last());
+            Ok(self.commit(queue, &WriteBatch::nothing(), |_| ())?.0.seqno())
+        })
     }
 }

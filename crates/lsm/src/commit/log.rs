@@ -1,13 +1,14 @@
 //! The end of the log: groups are written to it and made durable. Who waits for what is in
 //! `settle`; the essay is in the parent.
 
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::queue::{CommitQueue, Group, Taken};
 use super::settle::Waiters;
 use super::sync_timer::SyncTimer;
-use super::tail::{Length, Tail};
+use super::tail::{Length, SegmentEnds, Tail, WalStats};
 use crate::error::Error;
 use crate::key::Seqno;
 use crate::options::{DbOptions, SyncPolicy, WAL_BUFFER_BYTES, WAL_SEGMENT_SEALED_BYTES};
@@ -39,6 +40,7 @@ pub(super) enum Keeper {
 
 /// The end of the log and everybody who waits for it.
 pub(crate) struct Log {
+    pub(super) dir: PathBuf,
     policy: SyncPolicy,
     segment_bytes: u64,
     queue: Mutex<CommitQueue>,
@@ -52,6 +54,7 @@ pub(crate) struct Log {
     syncing: Mutex<()>,
     pub(crate) sync_timer: SyncTimer,
     segment: AtomicU64,
+    pub(crate) ends: SegmentEnds,
     length: Length,
     /// The segment ends as soon as it is large enough.
     ends_soon: AtomicBool,
@@ -64,26 +67,15 @@ pub(crate) struct Log {
     is_full: AtomicBool,
 }
 
-/// Figures of the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WalStats {
-    /// The segment written to.
-    pub segment: u64,
-    /// Its bytes.
-    pub segment_bytes: u64,
-    /// Its bytes that no sync has covered.
-    pub unsynced_bytes: u64,
-    /// Bytes that wait to be written to the file.
-    pub buffered_bytes: u64,
-}
-
 impl Log {
     pub(crate) fn new(wal: WalWriter, options: &DbOptions) -> Self {
         let last = wal.synced();
         let length = Length::default();
         length.show(&wal);
         Self {
+            dir: wal.path().parent().map(Path::to_path_buf).unwrap_or_default(),
             policy: options.sync,
+            ends: SegmentEnds::new(&wal),
             length,
             segment_bytes: options.wal_segment_bytes,
             queue: Mutex::new(CommitQueue::new(last, options.wal_buffer_bytes())),
@@ -129,8 +121,14 @@ impl Log {
     pub(crate) fn poison(&self, cause: Error) -> Error {
         let cause = self.poison.get_or_init(|| cause).clone();
         self.settle_all();
-        self.space.notify_all();
+        self.wake_writers();
         cause
+    }
+
+    /// The lock ensures that a writer which has just decided to wait for room is woken too.
+    fn wake_writers(&self) {
+        drop(self.queue.lock());
+        self.space.notify_all();
     }
 
     /// The error of writers and waiters while the disk is full.
@@ -164,6 +162,7 @@ impl Log {
         let mut queue = self.queue.lock();
         self.check()?;
         while queue.bytes() > queue.limit {
+            queue.full.clone().map_or(Ok(()), Err)?;
             match self.keeper() {
                 Keeper::Writers => break,
                 Keeper::Thread => around(&mut || self.space.wait(&mut queue)),
@@ -237,7 +236,7 @@ impl Log {
         act: impl FnOnce(&mut Tail) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let (before, _) = tail.settled(self.policy);
-        let done = act(&mut tail);
+        let done = self.guarded(|| act(&mut tail));
         let (now, last) = tail.settled(self.policy);
         self.waiters.advance(last);
         self.length.show(&tail.wal);
@@ -404,6 +403,7 @@ impl Log {
         // In this order: whoever reads the new segment reads a durable seqno that covers all
         // segments before it.
         self.synced_up_to(tail);
+        self.ends.begun(&tail.wal);
         self.ends_soon.store(false, Ordering::Release);
         self.segment.store(tail.wal.segment(), Ordering::Release);
         Ok(())
@@ -521,7 +521,7 @@ impl Log {
     /// this takes the commit lock, so the last write below finds it.
     pub(crate) fn thread_ends(&self) -> Result<(), Error> {
         self.keeper.store(Keeper::Writers as u8, Ordering::SeqCst);
-        self.space.notify_all();
+        self.wake_writers();
         let ended = self.sync();
         self.settle_all();
         ended

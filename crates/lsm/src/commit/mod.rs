@@ -35,11 +35,12 @@ use crate::tree::Tree;
 use queue::CommitQueue;
 
 pub(crate) mod driver;
+mod guard;
 pub(crate) mod log;
 mod queue;
 pub(crate) mod settle;
 mod sync_timer;
-mod tail;
+pub(crate) mod tail;
 pub(crate) mod visible;
 
 /// A written batch: what to wait for. The default one is of no batch, and settled.
@@ -67,24 +68,6 @@ impl Commit {
     }
 }
 
-/// Poisons the database if a writer goes down between its numbering and its publication: nobody
-/// behind it could ever be published.
-struct InFlight<'a> {
-    core: &'a Core,
-    done: bool,
-}
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        if !self.done {
-            self.core.log.poison(Error::Poisoned {
-                file: self.core.dir.clone(),
-                cause: "a writer did not finish".to_owned(),
-            });
-        }
-    }
-}
-
 impl Core {
     /// Steps 1 to 3 (and, without a WAL thread, 4).
     pub(crate) fn write(&self, batch: &WriteBatch) -> Result<Commit, Error> {
@@ -99,40 +82,33 @@ impl Core {
             }
         }
         self.admit(batch.trees(), batch.bytes())?;
-        let mut queue = self.log.queue_with(|wait| self.fs.blocking(wait))?;
-        if let Some(gone) = batch.trees().iter().find(|tree| tree.is_dropped()) {
-            return Err(Error::TreeDropped { tree: gone.name().to_owned() });
-        }
-        let targets = self.targets(batch.trees(), queue.last());
-        let commit = queue.push(batch);
-        let mut flight = InFlight { core: self, done: false };
-        self.log.unlock(queue)?;
-        let due = insert(batch, commit.first, &targets);
-        self.publish(commit)?;
-        flight.done = true;
+        let (commit, due) = self.log.guarded(|| {
+            let queue = self.log.queue_with(|wait| self.fs.blocking(wait))?;
+            if let Some(gone) = batch.trees().iter().find(|tree| tree.is_dropped()) {
+                return Err(Error::TreeDropped { tree: gone.name().to_owned() });
+            }
+            let targets = self.targets(batch.trees(), queue.last());
+            self.commit(queue, batch, |first| insert(batch, first, &targets))
+        })?;
         if !due.is_empty() {
             collapse(batch, commit, &due);
         }
         Ok(commit)
     }
 
-    /// Numbers and publishes a batch of which nothing goes into a memtable.
-    pub(crate) fn push_empty(
+    /// Numbers a batch, calls `insert` with its first seqno, and publishes it. No later batch can
+    /// be published without it, so call this inside [`log::Log::guarded`].
+    pub(crate) fn commit<T>(
         &self,
         mut queue: MutexGuard<'_, CommitQueue>,
         batch: &WriteBatch,
-    ) -> Result<Commit, Error> {
+        insert: impl FnOnce(Seqno) -> T,
+    ) -> Result<(Commit, T), Error> {
         let commit = queue.push(batch);
-        let mut flight = InFlight { core: self, done: false };
-        self.log.unlock(queue)?;
-        self.publish(commit)?;
-        flight.done = true;
-        Ok(commit)
-    }
-
-    /// Shows a batch that is in its memtables, once all before it are.
-    fn publish(&self, commit: Commit) -> Result<(), Error> {
-        self.shared.visible.publish(commit.first, commit.last, &|| self.log.check())
+        self.log.unlock(queue).map_err(|cause| self.log.poison(cause))?;
+        let inserted = insert(commit.first);
+        self.shared.visible.publish(commit.first, commit.last, &|| self.log.check())?;
+        Ok((commit, inserted))
     }
 }
 

@@ -24,9 +24,17 @@ use crate::version::manifest::Manifest;
 /// Carries out a choice made from a version of the tree. Nobody else has its inputs or puts
 /// tables where its output goes; flushes and other compactions go on.
 pub(crate) fn compact(core: &Core, tree: &Tree, choice: &Choice) -> Result<(), Error> {
+    core.log.guarded(|| carry_out(core, tree, choice))
+}
+
+fn carry_out(core: &Core, tree: &Tree, choice: &Choice) -> Result<(), Error> {
     let version = tree.view().version.clone();
     let is_input = |table: &&Arc<Table>| choice.inputs.contains(&table.record.id);
     let inputs: Vec<Arc<Table>> = version.tables().filter(is_input).cloned().collect();
+    if tree.is_dropped() && inputs.is_empty() {
+        return Ok(());
+    }
+    assert_eq!(inputs.len(), choice.inputs.len(), "another job has taken a compaction's inputs");
     match choice.action {
         Action::Merge | Action::Split => {}
         // If it fails, other compactions have their turn until the next survey.
@@ -228,7 +236,7 @@ pub(crate) fn replace_version(
     // Nobody else changes it: that takes the manifest.
     let before = tree.view().version.clone();
     let after = Arc::new(before.with(removed, added));
-    debug_assert_eq!(after.check(), Ok(()));
+    core.log.guarded(|| assert_eq!(after.check(), Ok(())));
     let blobs = BlobChange::between(&before, &after);
     core.commit_edit(manifest, &blobs.around(tree.id(), changes))?;
     tree.update(|view| View { version: after.clone(), ..view.clone() });

@@ -129,7 +129,7 @@ impl Merge {
     /// Writes a part that was taken. How it went is told by [`Merge::finish`].
     pub(crate) fn run(&self, core: &Core, part: usize) {
         let mut ending = Ending { merge: self, part, outcome: None };
-        ending.outcome = Some(self.write(core, part));
+        ending.outcome = Some(core.log.guarded(|| self.write(core, part)));
     }
 
     /// Runs what nobody has taken, waits for the rest; the tables of all parts in order.

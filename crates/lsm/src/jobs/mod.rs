@@ -324,7 +324,10 @@ impl Core {
 
     fn remove_garbage(&self) -> Result<(), Error> {
         let files = self.garbage.take();
-        let note = || self.note_if_room(&self.manifest.lock());
+        let note = || match self.unnoted.load(Ordering::Relaxed) {
+            true => self.note_if_room(&self.manifest.lock()),
+            false => Ok(()),
+        };
         let removed = note().and_then(|()| self.remove_files(&files));
         match removed {
             Ok(()) => self.garbage.gone(&files),

@@ -45,6 +45,8 @@ pub(crate) struct Memtable {
     deletes: AtomicU64,
     /// The oldest WAL segment that may hold an entry of it.
     wal_floor: AtomicU64,
+    /// The seqno of its first write, or of a little earlier one in the same batch.
+    first: AtomicU64,
     /// The last seqno numbered before it was sealed; 0 while active.
     seal: AtomicU64,
 }
@@ -61,6 +63,7 @@ impl Memtable {
             entries: AtomicUsize::new(0),
             deletes: AtomicU64::new(0),
             wal_floor: AtomicU64::new(NO_SEGMENT),
+            first: AtomicU64::new(Seqno::MAX),
             seal: AtomicU64::new(0),
         }
     }
@@ -138,11 +141,18 @@ impl Memtable {
         self.deletes.load(Ordering::Relaxed)
     }
 
-    /// Notes, under the commit lock and before the insertion, which segment a batch may be in.
-    pub(crate) fn note_segment(&self, segment: u64) {
+    /// Notes, under the commit lock and before the insertion, a batch that begins with `first`, and
+    /// the oldest segment that it may be in.
+    pub(crate) fn note_batch(&self, first: Seqno, segment: u64) {
         if self.wal_floor.load(Ordering::Relaxed) == NO_SEGMENT {
+            self.first.store(first, Ordering::Relaxed);
             self.wal_floor.store(segment, Ordering::Release);
         }
+    }
+
+    /// The highest seqno while it is unused.
+    pub(crate) fn first(&self) -> Seqno {
+        self.first.load(Ordering::Relaxed)
     }
 
     pub(crate) fn wal_floor(&self) -> u64 {
@@ -155,6 +165,7 @@ impl Memtable {
     }
 
     pub(crate) fn seal(&self, last: Seqno) {
+        assert!(self.first() <= last, "a memtable is sealed before its first write");
         self.seal.store(last, Ordering::Release);
     }
 
@@ -165,6 +176,8 @@ impl Memtable {
 
     /// Inserts a version.
     pub(crate) fn insert(&self, key: &[u8], seqno: Seqno, kind: ValueKind, value: &[u8]) -> Chain {
+        let seal = self.sealed_at();
+        assert!(seal == 0 || seqno <= seal, "write {seqno} went into a memtable sealed at {seal}");
         self.entries.fetch_add(1, Ordering::Relaxed);
         if kind == ValueKind::Delete {
             self.deletes.fetch_add(1, Ordering::Relaxed);

@@ -247,7 +247,7 @@ impl Sink for Replay<'_> {
                 continue;
             }
             let active = &tree.view().active;
-            active.note_segment(self.segment);
+            active.note_batch(seqno, self.segment);
             active.insert(op.key, seqno, op.kind, op.value);
             self.recovery.replayed_operations += 1;
         }

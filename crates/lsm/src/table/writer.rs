@@ -2,6 +2,7 @@
 //! In a large table a partition of filter and index follows the data blocks that it is for, so that
 //! no more than one has to be in memory.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,6 +42,8 @@ pub(crate) struct TableWriter {
     runs: Option<Runs>,
     partition_bytes: usize,
     block: BlockBuilder,
+    /// That of the last entry, which is always in `block`.
+    last_tag: u64,
     /// The hashes of the block's keys, and of the prefixes that begin in it.
     block_hashes: Vec<u64>,
     /// The highest seqno of the open block, and of each finished one.
@@ -113,6 +116,7 @@ impl TableWriter {
             partition_bytes: config.partition_bytes,
             block: BlockBuilder::default(),
             block_hashes: Vec::new(),
+            last_tag: u64::MAX,
             block_seqno: 0,
             block_seqnos: Vec::new(),
             prefix: Vec::new(),
@@ -152,6 +156,12 @@ impl TableWriter {
 
     /// Adds the next version in order: a value, or a reference to one, as `tag` says.
     pub(crate) fn add(&mut self, key: &[u8], tag: u64, value: &[u8]) -> Result<(), Error> {
+        let position = |key, tag| (key, Reverse(seqno_of(tag)));
+        // No panic, because a damaged input can cause this.
+        if position(key, tag) < position(self.block.last_key(), self.last_tag) {
+            return Err(Error::corruption(&self.path, self.offset, "the entries are out of order"));
+        }
+        self.last_tag = tag;
         if !self.block.is_empty() && self.block.bytes() + key.len() + value.len() > self.block_bytes
         {
             self.finish_block()?;
@@ -383,7 +393,7 @@ fn put_block(
     out.extend_from_slice(&raw_len.to_le_bytes());
     let checksum = block_checksum(&out[start..], offset);
     out.extend_from_slice(&checksum.to_le_bytes());
-    debug_assert!(out.len() - start <= raw.len() + BLOCK_TRAILER);
+    assert!(out.len() - start <= raw.len() + BLOCK_TRAILER);
     let len = u32::try_from(out.len() - start).expect("a block is far below 4 GiB");
     Handle { offset, len }
 }

@@ -142,6 +142,7 @@ impl WalWriter {
 
     /// Writes one chunk. `chunk` begins with room for the header; the payload follows.
     pub(crate) fn append(&mut self, chunk: &mut [u8], last: Seqno) -> Result<(), Refused> {
+        assert!(last > self.written && !self.spoilt, "a chunk does not continue the WAL");
         self.append_kind(ChunkKind::Batches, chunk)?;
         self.written = last;
         Ok(())

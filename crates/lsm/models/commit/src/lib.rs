@@ -36,7 +36,7 @@ mod wal;
 
 pub mod models;
 
-pub use commit::log::WalStats;
+pub use commit::tail::WalStats;
 pub use error::Error;
 pub use key::Seqno;
 pub use options::*;

@@ -2,6 +2,8 @@
 
 use crate::key::Seqno;
 
+#[path = "../../../../src/commit/guard.rs"]
+mod guard;
 #[path = "../../../../src/commit/log.rs"]
 pub(crate) mod log;
 #[path = "../../../../src/commit/queue.rs"]
@@ -11,7 +13,7 @@ pub(crate) mod settle;
 #[path = "../../../../src/commit/sync_timer.rs"]
 mod sync_timer;
 #[path = "../../../../src/commit/tail.rs"]
-mod tail;
+pub(crate) mod tail;
 #[path = "../../../../src/commit/visible.rs"]
 pub(crate) mod visible;
 
