@@ -28,7 +28,7 @@ const OWN_STACK_BYTES: usize = 32 << 20;
 
 const CANCELLATION_POLL: Duration = Duration::from_millis(50);
 
-/// The loaded sandboxes that a script keeps for later merges.
+/// The loaded sandboxes that a script keeps for later merges, until [`Script::release`].
 const MAX_IDLE_SANDBOXES: usize = 4;
 
 /// A sandbox whose heap a merge grew by more is dropped, which returns its memory.
@@ -118,6 +118,18 @@ impl Script {
     #[must_use]
     pub fn strings(&self) -> Vec<String> {
         strings::find(&self.source)
+    }
+
+    /// The memory of the sandboxes that it keeps for later merges.
+    #[must_use]
+    pub fn idle_bytes(&self) -> usize {
+        self.idle().iter().map(Sandbox::size).sum()
+    }
+
+    /// Returns that memory to the system. The next merge runs the top level again, at no cost in steps.
+    pub fn release(&self) {
+        let sandboxes = std::mem::take(&mut *self.idle());
+        drop(sandboxes);
     }
 
     /// Merges JSON texts. It polls `is_cancelled` several times a second.

@@ -57,7 +57,10 @@ struct heap {
 struct sandbox {
     struct heap *heap;
     size_t capacity;
+    // It has a mapping of its own, because `free` may keep the pages in the process.
     struct heap *snapshot;
+    // The most that a call has used of the heap. Those pages stay resident.
+    size_t peak;
 };
 
 struct run {
@@ -249,6 +252,11 @@ static JSValue evaluate(JSContext *context, struct text source) {
     }
 }
 
+static void drop_snapshot(struct sandbox *sandbox) {
+    if (sandbox->snapshot) munmap(sandbox->snapshot, sandbox->snapshot->used);
+    sandbox->snapshot = NULL;
+}
+
 // The texts are the prelude and the source. A zero byte follows each.
 static void load(struct sandbox *sandbox, const struct text *texts, size_t count) {
     static const JSMallocFunctions allocator = {
@@ -275,10 +283,10 @@ static void load(struct sandbox *sandbox, const struct text *texts, size_t count
     JSValue log = JS_NewCFunction(context, host_log, "log", 1);
     heap->prelude = checked(JS_Call(context, setup, JS_UNDEFINED, 1, &log));
     answer(heap, "load", evaluate(context, texts[1]));
-    free(sandbox->snapshot);
-    sandbox->snapshot = malloc(heap->used);
-    if (!sandbox->snapshot) stop(BROKEN);
-    memcpy(sandbox->snapshot, heap, heap->used);
+    drop_snapshot(sandbox);
+    void *pages = mmap(NULL, heap->used, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (pages == MAP_FAILED) stop(BROKEN);
+    sandbox->snapshot = memcpy(pages, heap, heap->used);
 }
 
 static void merge(struct sandbox *sandbox, const struct text *siblings, size_t count) {
@@ -310,6 +318,7 @@ int meridian_js_call(struct sandbox *sandbox, struct call *call, bool is_load,
     // Read through the pointer, because a local variable may be stale after `longjmp`.
     running->call->steps = running->granted_steps - (meridian_meter.steps > 0 ? meridian_meter.steps : 0);
     running = NULL;
+    if (sandbox->heap->used > sandbox->peak) sandbox->peak = sandbox->heap->used;
     return status;
 }
 
@@ -329,8 +338,13 @@ size_t meridian_js_growth(const struct sandbox *sandbox) {
     return sandbox->snapshot ? sandbox->heap->used - sandbox->snapshot->used : 0;
 }
 
+// The memory that the heap and the snapshot occupy.
+size_t meridian_js_size(const struct sandbox *sandbox) {
+    return sandbox->peak + (sandbox->snapshot ? sandbox->snapshot->used : 0);
+}
+
 void meridian_js_free(struct sandbox *sandbox) {
     munmap(sandbox->heap, sandbox->capacity);
-    free(sandbox->snapshot);
+    drop_snapshot(sandbox);
     free(sandbox);
 }

@@ -36,6 +36,7 @@ unsafe extern "C" {
         count: usize,
     ) -> c_int;
     fn meridian_js_growth(sandbox: *const c_void) -> usize;
+    fn meridian_js_size(sandbox: *const c_void) -> usize;
     fn meridian_js_free(sandbox: *mut c_void);
 }
 
@@ -85,6 +86,12 @@ impl Sandbox {
     pub(crate) fn growth(&self) -> usize {
         // SAFETY: The sandbox is alive.
         unsafe { meridian_js_growth(self.raw.as_ptr()) }
+    }
+
+    /// The memory that it occupies.
+    pub(crate) fn size(&self) -> usize {
+        // SAFETY: The sandbox is alive.
+        unsafe { meridian_js_size(self.raw.as_ptr()) }
     }
 
     /// Runs the top level of the source. Every merge starts from the resulting state.

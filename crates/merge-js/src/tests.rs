@@ -235,3 +235,15 @@ fn the_strings_include_destructured_fields() {
     let source = "for (const { a, b: other, c = 0, d: { e }, ...rest } of all) { total = 1; }";
     assert_eq!(strings::find(source), ["e", "d", "c", "b", "a"]);
 }
+
+#[test]
+fn a_released_script_holds_no_memory_and_merges_as_before() {
+    let script = script("return new Uint8Array(siblings[0]).length");
+    let merge = |bytes: &str| script.merge(&[bytes], LIMITS, &|| false);
+    let (loaded, before) = (script.idle_bytes(), merge("1000000"));
+    merge("1").merged.unwrap();
+    assert!(script.idle_bytes() >= loaded + 900_000, "the pages of the larger merge stay resident");
+    script.release();
+    assert_eq!(script.idle_bytes(), 0);
+    assert_eq!(merge("1000000"), before);
+}

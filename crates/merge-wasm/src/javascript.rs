@@ -1,10 +1,13 @@
 //! A JavaScript function, with the limits and the faults of a module.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use meridian_merge::{Log, MergeFault, Rules};
 use meridian_merge_js::{Failure, Outcome, Script};
 
 use crate::limits::Limits;
+use crate::loaded::{self, Code};
 use crate::module::ModuleError;
 
 /// Makes a unit of fuel last about as long as it does in an interpreted module.
@@ -20,13 +23,17 @@ pub fn is_javascript(source: &[u8]) -> bool {
 }
 
 #[derive(Debug)]
-pub(crate) struct JavaScript(Script);
+pub(crate) struct JavaScript(Arc<Script>);
 
 impl JavaScript {
     /// Compiles the source and runs its top level.
     pub(crate) fn new(source: &[u8], limits: Limits) -> Result<Self, ModuleError> {
         match Script::new(&String::from_utf8_lossy(source), script_limits(limits, 0)) {
-            Ok(script) => Ok(Self(script)),
+            Ok(script) => {
+                let script = Arc::new(script);
+                loaded::keep(Code::Script(Arc::clone(&script)));
+                Ok(Self(script))
+            }
             Err(Failure::Crashed(why) | Failure::Rejected(why)) => Err(ModuleError::Invalid(why)),
             Err(Failure::BadResult(why)) => Err(ModuleError::Invalid(format!("`samples`: {why}"))),
             Err(limit) => Err(ModuleError::Unusable(fault(limit, limits))),
@@ -45,6 +52,17 @@ impl JavaScript {
         self.0.strings()
     }
 
+    fn run(
+        &self,
+        siblings: &[Bytes],
+        limits: meridian_merge_js::Limits,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Outcome {
+        let outcome = self.0.merge(siblings, limits, is_cancelled);
+        loaded::keep(Code::Script(Arc::clone(&self.0)));
+        outcome
+    }
+
     /// Merges siblings that fit the input limit. Returns the result and the fuel used.
     pub(crate) fn merge(
         &self,
@@ -53,7 +71,7 @@ impl JavaScript {
         is_cancelled: &dyn Fn() -> bool,
     ) -> (Result<Bytes, MergeFault>, u64) {
         let Outcome { merged, steps, .. } =
-            self.0.merge(siblings, script_limits(limits, 0), is_cancelled);
+            self.run(siblings, script_limits(limits, 0), is_cancelled);
         let merged = match merged {
             Ok(json) if json.len() > limits.output_bytes => {
                 let (bytes, most) = (json.len(), limits.output_bytes);
@@ -69,7 +87,7 @@ impl JavaScript {
     pub(crate) fn log(&self, siblings: &[Bytes], limits: Limits) -> Log {
         // More than a log keeps, with its line ends, so that the log notices what it loses.
         let bytes = Log::MAX_BYTES + Log::MAX_LINES + 2;
-        let text = self.0.merge(siblings, script_limits(limits, bytes), &|| false).log;
+        let text = self.run(siblings, script_limits(limits, bytes), &|| false).log;
         let mut log = Log::default();
         if !text.is_empty() {
             log.write(text);

@@ -34,9 +34,9 @@
 mod abi;
 mod budget;
 mod engine;
-mod guarded;
 mod javascript;
 mod limits;
+mod loaded;
 mod module;
 mod package;
 mod strings;
@@ -44,9 +44,8 @@ mod wasm;
 
 pub use abi::ABI_VERSION;
 pub use budget::Budget;
-#[expect(deprecated, reason = "a released name")]
-pub use guarded::Guarded;
 pub use javascript::is_javascript;
 pub use limits::Limits;
+pub use loaded::{limit_idle_memory, release_unused_sandboxes};
 pub use module::{MergeModule, ModuleError, module_id};
 pub use package::{Package, PackageError};

@@ -1,7 +1,7 @@
 //! A WebAssembly module: compiled once, instantiated for every merge.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use meridian_merge::{Log, MergeFault};
@@ -11,7 +11,8 @@ use wasmi::{ExternType, TrapCode};
 use crate::abi::{self, ABI_VERSION};
 use crate::engine::{self, Engine, Instance, Limiter, Program, Stop};
 use crate::limits::Limits;
-use crate::module::ModuleError;
+use crate::loaded::{self, Code, ProgramKey};
+use crate::module::{ModuleError, module_id};
 use crate::strings;
 
 /// The maximum length of a module's own error message.
@@ -66,7 +67,9 @@ impl Exports {
 /// A loaded module.
 #[derive(Debug)]
 pub(crate) struct Wasm {
-    program: Arc<dyn Program>,
+    key: ProgramKey,
+    /// Held while it is translated, so that concurrent merges do that once.
+    translating: Mutex<()>,
     exports: Exports,
     source: Bytes,
     pub(crate) samples: Vec<Bytes>,
@@ -77,7 +80,10 @@ impl Wasm {
     pub(crate) fn new(wasm: &[u8], limits: Limits, engine: Engine) -> Result<Self, ModuleError> {
         let exports = Exports::read(wasm)?;
         let source = Bytes::copy_from_slice(wasm);
-        let mut loaded = Self { program: engine.load(wasm)?, exports, source, samples: Vec::new() };
+        let key = ProgramKey { engine, module: module_id(wasm), source_bytes: wasm.len() };
+        let mut loaded =
+            Self { key, translating: Mutex::default(), exports, source, samples: Vec::new() };
+        loaded.program()?;
         let mut run = loaded.start(limits, &|| false).map_err(ModuleError::Unusable)?;
         run.initialize().map_err(ModuleError::Unusable)?;
         let found = run.call_i32(ABI, &[]).map_err(ModuleError::Unusable)?;
@@ -103,14 +109,23 @@ impl Wasm {
         strings::of(&self.source).unwrap_or_default()
     }
 
+    /// Its translation, which is made again if other functions have displaced it.
+    fn program(&self) -> Result<Arc<dyn Program>, ModuleError> {
+        let _translating = self.translating.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = self.key;
+        let program = loaded::program(key).map_or_else(|| key.engine.load(&self.source), Ok)?;
+        loaded::keep(Code::Module { key, program: Arc::clone(&program) });
+        Ok(program)
+    }
+
     fn start<'a>(
         &'a self,
         limits: Limits,
         is_cancelled: &'a dyn Fn() -> bool,
     ) -> Result<Run<'a>, MergeFault> {
         let fuel = limits.fuel.min(MAX_START_FUEL);
-        let instance =
-            self.program.instantiate(Limiter { memory_bytes: limits.memory_bytes }, fuel);
+        let program = self.program().map_err(|why| MergeFault::Crashed(why.to_string()))?;
+        let instance = program.instantiate(Limiter { memory_bytes: limits.memory_bytes }, fuel);
         let instance = instance.map_err(|stop| fault(&stop, Limits { fuel, ..limits }))?;
         Ok(Run { instance, exports: &self.exports, limits, is_cancelled })
     }

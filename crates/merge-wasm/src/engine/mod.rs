@@ -12,16 +12,14 @@ mod interpreter;
 mod limiter;
 mod rewrite;
 
-use std::collections::VecDeque;
 use std::fmt::{Debug, Display};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use meridian_types::ModuleId;
 use wasmi::TrapCode;
 
 pub(crate) use self::interpreter::validate;
 pub(crate) use self::limiter::Limiter;
-use crate::module::{ModuleError, module_id};
+use crate::module::ModuleError;
 
 /// The fuel between two checks for cancellation.
 const FUEL_SLICE: u64 = 25_000_000;
@@ -29,9 +27,7 @@ const FUEL_SLICE: u64 = 25_000_000;
 /// The maximum number of nested calls, including the exported function.
 const MAX_CALL_DEPTH: u16 = 1_000;
 
-const MAX_RECENT_PROGRAMS: usize = 4;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Engine {
     Interpreter,
     #[cfg(feature = "compiled-merges")]
@@ -44,28 +40,13 @@ impl Engine {
     #[cfg(not(feature = "compiled-merges"))]
     pub(crate) const FASTEST: Self = Self::Interpreter;
 
-    /// Translates a valid module that has exports and no imports.
-    ///
-    /// Compiling can take seconds, and a node has one second to switch to a promoted module. The
-    /// last few programs are therefore kept from the check that precedes the switch.
+    /// Translates a valid module that has exports and no imports. Compiling can take seconds.
     pub(crate) fn load(self, wasm: &[u8]) -> Result<Arc<dyn Program>, ModuleError> {
-        type Entry = ((Engine, ModuleId), Arc<dyn Program>);
-        static RECENT: Mutex<VecDeque<Entry>> = Mutex::new(VecDeque::new());
-        let recent = || RECENT.lock().unwrap_or_else(PoisonError::into_inner);
-
-        let key = (self, module_id(wasm));
-        if let Some((_, program)) = recent().iter().find(|(known, _)| *known == key) {
-            return Ok(Arc::clone(program));
-        }
-        let program: Arc<dyn Program> = match self {
+        Ok(match self {
             Self::Interpreter => Arc::new(interpreter::Interpreted::new(wasm)?),
             #[cfg(feature = "compiled-merges")]
             Self::Compiler => Arc::new(compiler::Compiled::new(wasm)?),
-        };
-        let mut recent = recent();
-        recent.push_front((key, Arc::clone(&program)));
-        recent.truncate(MAX_RECENT_PROGRAMS);
-        Ok(program)
+        })
     }
 }
 
@@ -108,23 +89,4 @@ pub(crate) enum Stop {
 
 fn invalid(why: impl Display) -> ModuleError {
     ModuleError::Invalid(format!("{why:#}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_last_few_programs_are_reused() {
-        let load = |number: usize| {
-            let text = format!(r#"(module (memory (export "memory") {number}))"#);
-            Engine::FASTEST.load(&wat::parse_str(text).unwrap()).unwrap()
-        };
-        let first = load(0);
-        for number in 1..=MAX_RECENT_PROGRAMS {
-            assert!(Arc::ptr_eq(&first, &load(0)));
-            assert!(!Arc::ptr_eq(&first, &load(number)));
-        }
-        assert_eq!(Arc::strong_count(&first), 1);
-    }
 }
