@@ -286,6 +286,10 @@ impl ErrorCode {
 /// The end of the message of [`RequestError::not_upgraded`].
 const NOT_UPGRADED: &str = " must be upgraded to run transactions";
 
+/// The end of the message of [`RequestError::merge_timed_out`].
+const MERGE_TIMED_OUT: &str =
+    " did not finish within the request's timeout; retry, or use a longer timeout";
+
 /// The end of the stable names of a user's rate limits.
 const RATE_LIMIT: &str = "per second for this user";
 
@@ -347,6 +351,20 @@ impl RequestError {
         matches!(self, Self::Failed { why, write: false, .. } if why.ends_with(NOT_UPGRADED))
     }
 
+    /// The end of a request that waited for a merge until its deadline. It has no effect, and the code
+    /// of [`Self::Timeout`]. Older nodes that pass it on report [`Self::Failed`].
+    #[must_use]
+    pub fn merge_timed_out(table: &TableName) -> Self {
+        let why = format!("the merge function of `{table}`{MERGE_TIMED_OUT}");
+        Self::Failed { level: ConsistencyLevel::One, acks: Vec::new(), why, write: false }
+    }
+
+    /// Whether this is [`Self::merge_timed_out`].
+    #[must_use]
+    pub fn is_merge_timeout(&self) -> bool {
+        matches!(self, Self::Failed { why, .. } if why.ends_with(MERGE_TIMED_OUT))
+    }
+
     /// Whether a rate limit refused the request. Unlike other overload, that ends by waiting.
     #[doc(hidden)]
     #[must_use]
@@ -376,6 +394,7 @@ impl RequestError {
             Self::Mistyped(Mistyped::NotANumber | Mistyped::Overflow) => 10,
             Self::Unavailable { .. } => 11,
             Self::Timeout { .. } => 12,
+            Self::Failed { .. } if self.is_merge_timeout() => 12,
             Self::Failed { .. } => 13,
             Self::Overloaded { .. } => 14,
             Self::Stopping => 15,

@@ -3,7 +3,8 @@
 use std::fs;
 
 use anyhow::Result;
-use meridian_tests::Cluster;
+use meridian_tests::release::{metric, rest, values};
+use meridian_tests::{Cluster, eventually};
 use serde_json::Value;
 
 use crate::merge_functions::run;
@@ -79,4 +80,35 @@ async fn a_script_merges_validates_changes_and_is_restored_from_a_backup() -> Re
     let listed = other.meridian(&["merge", "inspect", "most"])?.to_string();
     assert!(listed.contains("resolver") && !listed.contains("lattice"), "{listed}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_scripts_fit_the_memory_budget_and_return_their_memory() -> Result<()> {
+    const BUDGET: u64 = 256 << 20;
+    let cluster = Cluster::start("one-node").await?;
+    let node = cluster.nodes()?.remove(0);
+    let resident = || metric(&node, "process_resident_memory_bytes").unwrap();
+    let merge = |n: u32, key: &str| -> Result<()> {
+        let path = format!("/v1/kv/app/t{n}/{key}?timeout=1m");
+        for value in ["1", "2"] {
+            rest(&node, &format!("PUT {path}"), value)?;
+        }
+        assert_eq!(values(&node, &format!("GET {path}"))?, (n + 2).to_string());
+        Ok(())
+    };
+    let before = resident();
+    for n in 0..20 {
+        // Its heap and its snapshot take about 20 MiB.
+        let source = format!(
+            "const table = new Uint8Array(8 << 20); table[0] = {n};
+             export const merge = (all) => table[0] + Math.max(...all);"
+        );
+        rest(&node, &format!("PUT /v1/merge-functions/f{n}?as=resolver&timeout=1m"), &source)?;
+        let (table, policy) = (format!("app.t{n}"), format!("merge:f{n}"));
+        cluster.meridian(&["table", "create", &table, "--policy", &policy])?;
+        merge(n, "first")?;
+    }
+    assert!(resident() < BUDGET, "{} MiB are resident", resident() >> 20);
+    eventually("the sandboxes are freed", async || resident() < before + BUDGET / 6).await?;
+    merge(0, "second")
 }

@@ -25,7 +25,7 @@ use meridian_wire::replica::{
 
 use super::schema::Schema;
 use crate::cluster::ClusterView;
-use crate::coordinate::Merger;
+use crate::coordinate::{IsAbandoned, Merger};
 use crate::env::{Aborted, Env, Spawner, invalid, millis, spawner};
 use crate::net::{Rpc, RpcError};
 
@@ -121,9 +121,11 @@ impl FunctionAdmin {
         let register = self.off_thread(|this| this.inherit_budget(register)).await;
         let register = register.map_err(stopping)??;
         let (bytes, strength) = (register.module.len(), register.strength);
-        let (id, package) = self.off_thread(|_| examined(register)).await.map_err(stopping)??;
-        let message = CatalogMessage::Prove(package.clone());
         let timeout = millis(context.timeout);
+        let deadline = self.env.now().plus(timeout);
+        let checked = self.merger.run_check(&name, deadline, |it| examined(register, it));
+        let (id, package) = checked.await??;
+        let message = CatalogMessage::Prove(package.clone());
         self.ask_all(message, timeout, |reply| match reply {
             CatalogReply::Proven => None,
             CatalogReply::Refused(why) => Some(why),
@@ -300,7 +302,10 @@ fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestErro
 
 /// Compiles a module, checks the laws, and packages it with the results that every node must
 /// reproduce.
-fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError> {
+fn examined(
+    register: RegisterModule,
+    is_abandoned: IsAbandoned<'_>,
+) -> Result<(ModuleId, Bytes), RequestError> {
     let RegisterModule { name: _, module: wasm, strength, values, golden, only_samples } = register;
     let no_function = |why: String| invalid("module", why);
     let module = MergeModule::new(&wasm, Limits::default())
@@ -311,7 +316,7 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
         merged,
     });
     let samples = Samples { values, golden: golden.collect() };
-    let metered = Metered { module, left: AtomicU64::new(EXAMINATION_FUEL) };
+    let metered = Metered { module, left: AtomicU64::new(EXAMINATION_FUEL), is_abandoned };
     let effort = Effort { cases: CASES, edits: !only_samples, ..Effort::default() };
     let passed = match check_ordinary(&metered, strength, &samples, effort) {
         // A resolver need only be deterministic, which the sandbox ensures.
@@ -328,40 +333,45 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
         ))
     })?;
     let Metered { module, .. } = metered;
-    let golden = to_reproduce(&module, samples);
+    let golden = to_reproduce(&module, samples, is_abandoned);
     let package = Package { wasm, golden }.to_bytes();
     let package = package.map_err(|why| no_function(format!("{why}; nothing was registered")))?;
     Ok((module.id(), package))
 }
 
 /// The results that every node must reproduce exactly: the user's, and this node's for the samples.
-fn to_reproduce(module: &MergeModule, samples: Samples) -> Vec<(Vec<Bytes>, Bytes)> {
+fn to_reproduce(
+    module: &MergeModule,
+    samples: Samples,
+    is_abandoned: IsAbandoned<'_>,
+) -> Vec<(Vec<Bytes>, Bytes)> {
     let mut values = module.samples();
     values.extend(samples.values);
     // A single sample is kept too, so that the package suffices to register the module again.
     let pairs = values.windows(values.len().clamp(1, 2)).take(OWN_SAMPLES).map(<[Bytes]>::to_vec);
     let merge = |siblings: Vec<Bytes>| {
-        let merged = module.merge(&siblings).ok()?;
+        let merged = module.run(&siblings, is_abandoned).0.ok()?;
         Some((siblings, merged))
     };
-    let own: Vec<_> = pairs.filter_map(merge).collect();
+    let own: Vec<_> = pairs.take_while(|_| !is_abandoned()).filter_map(merge).collect();
     let golden = samples.golden.into_iter().map(|golden| (golden.siblings, golden.merged));
     golden.chain(own).collect()
 }
 
 /// A module whose merges share one fuel budget, so that a looping module cannot occupy the node.
-struct Metered {
+struct Metered<'a> {
     module: MergeModule,
     left: AtomicU64,
+    is_abandoned: IsAbandoned<'a>,
 }
 
-impl MergeFn for Metered {
+impl MergeFn for Metered<'_> {
     fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
         let most = self.module.limits().fuel;
-        if self.left.load(Ordering::Relaxed) == 0 {
+        if self.left.load(Ordering::Relaxed) == 0 || (self.is_abandoned)() {
             return Err(MergeFault::OutOfFuel { fuel: most });
         }
-        let (merged, used) = self.module.run(siblings, &|| false);
+        let (merged, used) = self.module.run(siblings, self.is_abandoned);
         let left = self.left.load(Ordering::Relaxed);
         self.left.store(left.saturating_sub(used), Ordering::Relaxed);
         merged

@@ -72,7 +72,8 @@ impl Items {
         }
         if let Some(function) = read.function {
             let reply = run(transaction.clone()).await?;
-            if let Some(reply) = self.merge_outlines((&table, function), &partition, reply).await {
+            let merged = self.merge_outlines((&table, function), &partition, reply);
+            if let Some(reply) = self.rows.in_time(&budget, &table, merged).await? {
                 return Ok(reply);
             }
             Arc::make_mut(&mut read).function = None;
@@ -83,7 +84,8 @@ impl Items {
         if self.rows.current_def(&table).options.merge.is_some() {
             let mut page = ReadItemsRequest::response_of(reply.response)?;
             for item in &mut page.items {
-                self.rows.merge_item(&table, (&partition, item), is_range).await?;
+                let merged = self.rows.merge_item(&table, (&partition, item), is_range);
+                self.rows.in_time(&budget, &table, merged).await??;
             }
             reply.response = DataResponse::of(page);
         }

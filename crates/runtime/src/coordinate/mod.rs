@@ -16,7 +16,7 @@ mod session;
 pub(crate) use failover::{
     Candidates, Doubt, ReplicaAttempt, RetryRule, Settled, another_may_accept, fail_over,
 };
-pub(crate) use functions::Merger;
+pub(crate) use functions::{IsAbandoned, Merger};
 pub(crate) use read::{DivergedKeys, KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use running::{Running, Waiting};
 pub(crate) use session::{MaybeSession, Need, OpenSession, raised_read_error, read_level};

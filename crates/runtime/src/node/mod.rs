@@ -109,7 +109,7 @@ impl Node {
                 generation.merger.cache.resize(bytes);
             }
             if let Some(bytes) = merge_memory_bytes {
-                generation.merger.queue.set_budget(bytes);
+                generation.merger.set_budget(bytes);
             }
             if let Some(bytes) = request_bytes {
                 generation.load.admission.limit_to(bytes as u64);
@@ -118,6 +118,11 @@ impl Node {
             let monitor = Arc::clone(&generation.monitor).run(thresholds, lag_limit);
             let (mut tasks, scope) = (generation.tasks.lock(), generation.env.scope());
             tasks.spawn(scope, "health monitor", monitor);
+            tasks.spawn(
+                scope,
+                "idle sandboxes",
+                Arc::clone(&generation.merger).release_sandboxes(),
+            );
             tasks.spawn(
                 scope,
                 "progress probes",

@@ -60,17 +60,31 @@ impl RowReader {
     /// What a reader sees of a row now: several values become one where the table says how.
     ///
     /// # Errors
-    /// A merge that failed, where the table wants that to be an error.
+    /// A merge that failed, where the table wants that to be an error, or that outlasts the budget.
     pub(super) async fn shown_values(
         &self,
-        table: &TableRef,
-        key: &[u8],
+        budget: &Budget,
+        (table, key): (&TableRef, &[u8]),
         row: &Row,
     ) -> Result<Vec<ReadValue>, RequestError> {
-        self.merge_values(table, key, self.resolver.visible_values(row)).await
+        let values = self.resolver.visible_values(row);
+        if values.len() < 2 {
+            return Ok(values);
+        }
+        pin_with(|| self.in_time(budget, table, self.merge_values(table, key, values))).await?
     }
 
-    /// As [`Self::shown_values`], from the row's visible values.
+    /// Waits for merges of a table's values until the budget ends; see [`Merger::within`].
+    pub(crate) fn in_time<T>(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        merges: impl Future<Output = T>,
+    ) -> impl Future<Output = Result<T, RequestError>> {
+        self.merger.within(&table.def, budget.deadline(), merges)
+    }
+
+    /// As [`Self::shown_values`], from the row's visible values and without a deadline.
     pub(crate) async fn merge_values(
         &self,
         table: &TableRef,
@@ -121,14 +135,15 @@ impl RowReader {
         mut done: GetDone,
     ) -> Result<Shown, RequestError> {
         if done.row.summary().is_some() {
-            if let Some(value) = pin_with(|| self.merge_summarised(table, key, &done.row)).await {
+            let merged = || self.merge_summarised(table, key, &done.row);
+            if let Some(value) = pin_with(|| self.in_time(budget, table, merged())).await? {
                 return Ok((done, Ok(vec![value])));
             }
             // Whole rows answer where an outline cannot, and report the fault of a merge.
             done =
                 pin_with(|| self.read_summarised(budget, (table, key), how, session, None)).await?;
         }
-        let values = self.shown_values(table, key, &done.row).await;
+        let values = self.shown_values(budget, (table, key), &done.row).await;
         Ok((done, values))
     }
 

@@ -189,7 +189,14 @@ impl<'a> Progress<'a> {
             Ok(None) | Err(_) => 0,
         };
         let room = MAX_ANSWER_BYTES.saturating_sub(self.bytes);
-        let read = read_in_order(items.into_iter().map(row), room, size).await;
+        let mut read = read_in_order(items.into_iter().map(row), room, size).await;
+        // A page keeps the rows that were merged in time, so that a scan advances with any timeout.
+        let late =
+            read.iter().position(|it| it.as_ref().is_err_and(RequestError::is_merge_timeout));
+        if let Some(late) = late.filter(|late| *late > 0 || !self.rows.is_empty()) {
+            read.truncate(late);
+            self.pause_at = Millis(0);
+        }
         if let Some(next) = positions.get(read.len()) {
             let last = read.len().checked_sub(1).and_then(|last| positions.get(last));
             self.at = Some(before(next, last));
@@ -215,19 +222,24 @@ impl<'a> Progress<'a> {
                 let how = (self.scan.consistency, false);
                 let read = reader.read_shown(self.budget, (self.table, &key), how, self.session);
                 let (done, merged) = Box::pin(read).await?;
-                (key, done.row, merged.ok())
+                (key, done.row, Some(merged))
             }
             item => {
                 let (key, row) = self.row_of(context, item).await?;
                 let merged = match with_values {
-                    true => reader.shown_values(self.table, &key, &row).await.ok(),
+                    true => Some(reader.shown_values(self.budget, (self.table, &key), &row).await),
                     false => None,
                 };
                 (key, row, merged)
             }
         };
-        // If the merge fails the siblings are returned, because an error would end the scan.
-        let values = merged.unwrap_or_else(|| self.scans.resolver.visible_values(&row));
+        let values = match merged {
+            // If the merge fails the siblings are returned, because an error would end the scan.
+            None | Some(Err(RequestError::NotMerged { .. })) => {
+                self.scans.resolver.visible_values(&row)
+            }
+            Some(merged) => merged?,
+        };
         let is_shown = !values.is_empty();
         let values = if with_values { values } else { Vec::new() };
         Ok(is_shown.then_some(ScanRow { key, values }))

@@ -47,6 +47,7 @@ pub(crate) use evaluate::{
     is_repeatable, keys_of, merged_items, needs_receipt, open_item_context, reply_lost, trial_of,
     wanted_by, wanted_by_read,
 };
+pub(crate) use index_upkeep::QueuedMerge;
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
 pub(crate) use meridian_evaluator::siblings::Siblings;

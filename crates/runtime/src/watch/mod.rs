@@ -295,7 +295,7 @@ impl Watches {
         request: ReplicaRequest,
     ) -> Result<R, RequestError> {
         let response = if node == self.env.id() {
-            self.source.serve(request).await?
+            self.source.serve(request, None).await?
         } else {
             let _permit =
                 self.rpc.in_flight().exempt(self.source.pools.remote_calls.try_claim(holder, 1)?);

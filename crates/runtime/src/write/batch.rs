@@ -212,7 +212,7 @@ impl RequestPath {
                 Ok(mut plan) => {
                     let is_first = std::mem::take(&mut is_unchecked);
                     if is_first && plan.table.validator().is_some() {
-                        Box::pin(self.validator.check(command)).await?;
+                        Box::pin(self.validator.check(&scope.budget, command)).await?;
                     }
                     if is_first && plan.table.is_write_behind() {
                         Box::pin(self.await_queued_writes(scope, command)).await?;
@@ -239,7 +239,7 @@ impl RequestPath {
     ) -> Result<Results, RequestError> {
         let (mut retry, mut is_repeatable) = (RetryRule::new(scope.budget), true);
         for command in commands.iter_mut() {
-            self.validator.check(command).await?;
+            self.validator.check(&scope.budget, command).await?;
             self.await_queued_writes(scope, command).await?;
             is_repeatable &= self.assign_write_id(command, true).1;
         }

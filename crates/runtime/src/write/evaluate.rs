@@ -16,6 +16,7 @@ use crate::cluster::TableRef;
 use crate::command::{Action, Resolver, RowEdit, ValueCommand, ValueReply, confirmed_context};
 use crate::coordinate::read_level;
 use crate::env::{Env, millis};
+use crate::load::Budget;
 use crate::read::RowReader;
 use crate::replica::{Evaluated, Replica, row_write};
 
@@ -59,6 +60,7 @@ impl RowEvaluator {
     /// The command's edit, within the sibling caps of this replica's row; `None` for a get.
     pub(super) async fn edit_of(
         &self,
+        budget: &Budget,
         table: &TableRef,
         command: &ValueCommand,
     ) -> Result<Option<RowEdit>, RequestError> {
@@ -77,7 +79,7 @@ impl RowEvaluator {
             Box::pin(self.load_row(table, command)).await;
         }
         if let Some(edit) = edit.as_mut().filter(|_| checks_caps) {
-            Box::pin(self.sibling_caps.cap_put(table, command, edit)).await?;
+            Box::pin(self.sibling_caps.cap_put(budget, table, command, edit)).await?;
         }
         Ok(edit)
     }

@@ -11,6 +11,7 @@ use crate::cluster::ClusterView;
 use crate::command::Command;
 use crate::coordinate::Merger;
 use crate::env::{Env, invalid};
+use crate::load::Budget;
 
 /// Runs on the coordinator, before anything is written and outside all locks.
 pub(crate) struct Validator {
@@ -20,12 +21,20 @@ pub(crate) struct Validator {
 }
 
 impl Validator {
-    pub(super) async fn check(&self, command: &Command) -> Result<(), RequestError> {
+    pub(super) async fn check(
+        &self,
+        budget: &Budget,
+        command: &Command,
+    ) -> Result<(), RequestError> {
         // The planner reports an unknown table.
-        let table = self.cluster.catalog().table(command.table()).cloned();
-        let Some(function) = table.as_ref().and_then(|it| it.validator()) else { return Ok(()) };
+        let Some(table) = self.cluster.catalog().table(command.table()).cloned() else {
+            return Ok(());
+        };
+        let Some(function) = table.validator() else { return Ok(()) };
         for (key, value) in puts_of(command) {
-            let Err(fault) = self.merger.validate(function, value).await else { continue };
+            let verdict = self.merger.validate(function, value);
+            let verdict = self.merger.within(&table.def, budget.deadline(), verdict).await?;
+            let Err(fault) = verdict else { continue };
             let key = key[..key.len().min(MAX_SHOWN_BYTES)].escape_ascii();
             return Err(match fault {
                 _ if self.env.is_stopping() => RequestError::Stopping,

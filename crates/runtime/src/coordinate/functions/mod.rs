@@ -10,6 +10,7 @@ mod indexing;
 mod pieces;
 mod queue;
 mod run;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,9 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::select;
 use meridian_merge::{MergeFault, builtins};
-use meridian_merge_wasm::{Limits, MergeModule, Package};
+use meridian_merge_wasm::{
+    Limits, MergeModule, Package, limit_idle_memory, release_unused_sandboxes,
+};
 use meridian_service::RequestError;
 use meridian_store::{Store, StoreError};
 use meridian_telemetry::Merges;
@@ -29,9 +32,17 @@ use tokio::sync::Notify;
 use self::cache::MergeCache;
 use self::queue::MergeQueue;
 use self::run::{Code, Loaded};
+pub(crate) use self::waiting::IsAbandoned;
+use self::waiting::still_loading;
 use crate::cluster::ClusterView;
-use crate::env::{Env, OwnFunctions, millis, spawner};
-use crate::net::{Rpc, operation_failed};
+use crate::env::{Env, OwnFunctions, Spawner, millis, spawner};
+use crate::net::Rpc;
+
+/// The functions may keep the memory budget divided by this between their merges.
+const IDLE_SHARE: u64 = 4;
+
+/// A script loses its sandboxes after one to two times this long without a merge.
+const SANDBOX_IDLE_MS: u64 = 5_000;
 
 type Merged = Result<Bytes, MergeFault>;
 
@@ -138,6 +149,19 @@ impl Merger {
         }
     }
 
+    /// Sets the memory that running merges share. Functions keep a part of it between merges.
+    pub(crate) fn set_budget(&self, bytes: u64) {
+        self.queue.set_budget(bytes);
+        limit_idle_memory(usize::try_from(bytes / IDLE_SHARE).unwrap_or(usize::MAX));
+    }
+
+    /// Frees the memory of scripts that are not in use, for as long as the node runs.
+    pub(crate) async fn release_sandboxes(self: Arc<Self>) {
+        while self.off_thread(|_| release_unused_sandboxes()).await.is_ok() {
+            self.env.pause(SANDBOX_IDLE_MS).await;
+        }
+    }
+
     /// Loads the modules. Call it before the node serves requests.
     pub(crate) fn load_at_startup(&self) -> Result<(), StoreError> {
         self.store.drop_other_modules()?;
@@ -201,8 +225,7 @@ impl Merger {
             let timeout = millis(self.env.options().request_timeout);
             let until = *deadline.get_or_insert_with(|| self.env.now().plus(timeout));
             if self.env.now() >= until {
-                let why = format!("this node is still loading the merge function {name}");
-                return Err(operation_failed(why, false));
+                return Err(still_loading(name));
             }
             let replaced = Box::pin(self.functions.replaced.notified());
             if self.is_loading(name) {

@@ -1,20 +1,20 @@
 //! Runs a merge function once for each set of siblings, and measures it.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_merge::{Builtin, MergeFault, MergeFn};
 use meridian_merge_wasm::{Limits, MergeModule};
-use meridian_service::pool::Holder;
 use meridian_telemetry::{MergeCosts, MergeMetrics, Merges};
 use meridian_types::TableId;
-use tokio::sync::oneshot;
 
 use super::cache::{Key, MergeCache};
+use super::queue::{Class, Lanes, Memory, Share};
 use super::{Merged, Merger};
-use crate::env::{Spawner, account};
+use crate::env::Spawner;
 use crate::replica::is_lattice_function;
 
 /// Larger siblings are merged off the request threads, because some built-ins take quadratic time.
@@ -39,6 +39,7 @@ pub(super) struct Loaded {
     pub(super) name: String,
     /// A hash of the name and the module.
     pub(super) hash: Key,
+    pub(super) share: Share,
     code: Code,
     metrics: MergeMetrics,
     costs: MergeCosts,
@@ -47,13 +48,18 @@ pub(super) struct Loaded {
 impl Loaded {
     pub(super) fn new(name: &str, code: Code, merges: &Merges) -> Arc<Self> {
         let (metrics, costs) = (merges.function(name), merges.costs(name));
-        let mut loaded = Self { name: name.to_owned(), hash: Key::default(), code, metrics, costs };
+        let (name, share) = (name.to_owned(), Share::new(name));
+        let mut loaded = Self { name, hash: Key::default(), share, code, metrics, costs };
         loaded.hash = loaded.key(&[]);
         Arc::new(loaded)
     }
 
+    pub(super) const fn is_builtin(&self) -> bool {
+        matches!(self.code, Code::Builtin(_))
+    }
+
     const fn runs_inline(&self, bytes: usize) -> bool {
-        bytes <= MAX_INLINE_BYTES && matches!(self.code, Code::Builtin(_))
+        bytes <= MAX_INLINE_BYTES && self.is_builtin()
     }
 
     pub(super) fn key(&self, siblings: &[Bytes]) -> Key {
@@ -71,11 +77,6 @@ impl Loaded {
             .finalize()
             .into()
     }
-}
-
-/// Whose turn a merge takes: its user's or, if that is unknown, its function's.
-fn holder_of(function: &str) -> Holder {
-    account::holder().unwrap_or_else(|| Holder::of(function))
 }
 
 impl Merger {
@@ -98,27 +99,26 @@ impl Merger {
         function: &Arc<Loaded>,
         siblings: Vec<Bytes>,
     ) -> Merged {
-        let (holder, function) = (holder_of(&function.name), Arc::clone(function));
         let bytes = total_bytes(&siblings);
         let key = if bytes <= MAX_INLINE_HASH_BYTES {
             function.key(&siblings)
         } else {
-            let (function, siblings) = (Arc::clone(&function), siblings.clone());
+            let (function, siblings) = (Arc::clone(function), siblings.clone());
             self.off_thread(move |_| function.key(&siblings)).await.map_err(aborted)?
         };
         if let Some(merged) = self.cache.get(&key) {
             return merged;
         }
         if function.runs_inline(bytes) {
-            return self.run(&function, key, &siblings);
+            return self.run(function, key, &siblings, &Memory::default());
         }
         let mut shared = self.queue.lock(key).await;
         if let Some(merged) = self.cache.get(&key).or_else(|| shared.clone()) {
             return merged;
         }
-        self.in_turn(holder, bytes, move |this| {
-            let merged = this.run(&function, key, &siblings);
-            *shared = Some(merged.clone());
+        self.in_turn(function, bytes, move |this, function, memory| {
+            let merged = this.run(function, key, &siblings, memory);
+            *shared = (!memory.has_interrupted(&merged)).then(|| merged.clone());
             merged
         })
         .await
@@ -130,67 +130,84 @@ impl Merger {
         function: &str,
         value: Bytes,
     ) -> Result<(), MergeFault> {
-        let holder = holder_of(function);
-        let (function, bytes) = (self.active(function).await?, value.len());
+        let (function, bytes, values) = (self.active(function).await?, value.len(), [value]);
+        let call = move |this: &Self, function: &Loaded, memory: &Memory| {
+            this.call(function, &values, memory).0
+        };
         let result = match function.runs_inline(bytes) {
-            true => self.call(&function, &[value]).0,
-            false => {
-                self.in_turn(holder, bytes, move |this| this.call(&function, &[value]).0).await
-            }
+            true => call(self, &function, &Memory::default()),
+            false => self.in_turn(&function, bytes, call).await,
         };
         result.map(drop)
     }
 
-    /// Runs a merge of so many bytes on a blocking thread, once the queue lets it.
+    /// Runs a merge of so many bytes on a blocking thread once the queue lets it, and again if it has
+    /// had to yield its memory.
     async fn in_turn(
         self: &Arc<Self>,
-        holder: Holder,
+        function: &Arc<Loaded>,
         bytes: usize,
-        merge: impl FnOnce(&Self) -> Merged + Send + 'static,
+        mut merge: impl FnMut(&Self, &Loaded, &Memory) -> Merged + Send + 'static,
     ) -> Merged {
-        let slot = self.queue.slot(holder, bytes).await;
-        let (sender, receiver) = oneshot::channel();
-        // The job outlives a reader that gives up, so that a retry finds the result.
-        let this = Arc::clone(self);
-        // Readers may wait for a merge that background work began, so it must not be throttled.
-        self.block_in_front(move || {
-            let merged = merge(&this);
-            drop(slot);
-            drop(sender.send(merged));
-        });
-        receiver.await.map_err(aborted)?
+        let mut lanes = Lanes::Both;
+        loop {
+            let slot = self.queue.slot(&function.share, Class::of(bytes)).await;
+            let memory = self.queue.memory(&function.share, bytes, lanes).await;
+            let function = Arc::clone(function);
+            // Readers may wait for a merge that background work began, so it must not be throttled.
+            let job = self.in_front(move |this, _| {
+                let (_slot, merged) = (slot, merge(this, &function, &memory));
+                if memory.has_interrupted(&merged) { Continue(merge) } else { Break(merged) }
+            });
+            match job.await.map_err(aborted)? {
+                Break(merged) => return merged,
+                Continue(again) => (merge, lanes) = (again, Lanes::Main),
+            }
+        }
     }
 
     /// Calls the function on this thread and caches the result.
-    pub(super) fn run(&self, function: &Loaded, key: Key, siblings: &[Bytes]) -> Merged {
+    pub(super) fn run(
+        &self,
+        function: &Loaded,
+        key: Key,
+        siblings: &[Bytes],
+        memory: &Memory,
+    ) -> Merged {
         let Loaded { metrics, costs, .. } = function;
         let (bytes, began) = (total_bytes(siblings), self.host().nanos());
-        let (merged, fuel) = self.call_in_rounds(function, siblings);
+        let (merged, fuel) = self.call_in_rounds(function, siblings, memory);
         let time = Duration::from_nanos(self.host().nanos().saturating_sub(began));
         costs.observe(time, fuel, bytes);
         metrics.time.inc_by(time.as_secs_f64());
         metrics.siblings.inc_by(siblings.len() as u64);
         metrics.merged.inc_by(merged.is_ok().into());
         // A module that failed without using fuel did not start, perhaps for want of memory or a thread.
-        if merged.is_ok() || fuel > 0 || !matches!(function.code, Code::Module(_)) {
+        let has_run = merged.is_ok() || fuel > 0 || !matches!(function.code, Code::Module(_));
+        if has_run && !memory.has_interrupted(&merged) {
             self.cache.insert(key, &merged);
         }
         merged
     }
 
     /// Returns the result and the fuel that it took, which is 0 if a round could not start.
-    fn call_in_rounds(&self, function: &Loaded, siblings: &[Bytes]) -> (Merged, u64) {
+    fn call_in_rounds(
+        &self,
+        function: &Loaded,
+        siblings: &[Bytes],
+        memory: &Memory,
+    ) -> (Merged, u64) {
         if siblings.len() <= SIBLINGS_PER_CALL
             || !is_lattice_function(&self.env, &self.store, &function.name)
         {
-            return self.call(function, siblings);
+            return self.call(function, siblings, memory);
         }
         // Small siblings go first, so that a large document is rarely parsed twice.
         let (mut queue, mut total_fuel) = (VecDeque::from(siblings.to_vec()), 0);
         queue.make_contiguous().sort_by_key(Bytes::len);
         loop {
             let round = Vec::from_iter(queue.drain(..queue.len().min(SIBLINGS_PER_CALL)));
-            let (merged, fuel) = self.call(function, &round);
+            let (merged, fuel) = self.call(function, &round, memory);
             total_fuel += fuel;
             match merged {
                 Ok(value) if !queue.is_empty() => queue.push_back(value),
@@ -201,7 +218,7 @@ impl Merger {
     }
 
     /// Returns the result and the fuel that it took.
-    fn call(&self, function: &Loaded, siblings: &[Bytes]) -> (Merged, u64) {
+    fn call(&self, function: &Loaded, siblings: &[Bytes], memory: &Memory) -> (Merged, u64) {
         let (bytes, most) = (total_bytes(siblings), Limits::default().input_bytes);
         match &function.code {
             Code::Builtin(_) if bytes > most => {
@@ -209,7 +226,10 @@ impl Merger {
             }
             Code::Builtin(builtin) => (builtin.merge(siblings), 0),
             Code::Own(own) => (own.merge(siblings), 0),
-            Code::Module(module) => module.run(siblings, &|| self.env.is_stopping()),
+            Code::Module(module) => module.run(siblings, &|| {
+                self.env.is_stopping()
+                    || self.queue.must_yield(&function.share, memory, self.env.now())
+            }),
         }
     }
 }

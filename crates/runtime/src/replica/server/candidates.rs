@@ -23,7 +23,7 @@ use prost::Message;
 use super::ReplicaServer;
 use crate::env::{Spawner, millis};
 use crate::net::Caller;
-use crate::replica::Replica;
+use crate::replica::{QueuedMerge, Replica};
 
 /// A query merges up to this many rows just for itself. Of more it stores the results.
 const TOLERATED_BACKLOG: usize = 32;
@@ -41,7 +41,7 @@ enum IndexRead {
 }
 
 impl ReplicaServer {
-    pub(crate) fn serve_index<M: IndexMerge + 'static>(
+    pub(crate) fn serve_index<M: QueuedMerge>(
         self: &Arc<Self>,
         caller: Caller,
         holder: Holder,
@@ -77,7 +77,7 @@ impl Replica {
     pub(crate) async fn read_index(
         self: &Arc<Self>,
         request: ReadIndexRequest,
-        merge: Option<impl IndexMerge + 'static>,
+        merge: Option<impl QueuedMerge>,
         deadline: Millis,
     ) -> Result<ReadIndexResponse, Refusal> {
         let (keyspace, table) = (KeyspaceId(request.keyspace), TableId(request.table));
@@ -100,6 +100,8 @@ impl Replica {
                 refused_vnodes.insert(*vnode, (&Refusal::Behind).into());
             }
         }
+        let merge = merge.map(|it| Arc::new(it.until(deadline)));
+        let queued = merge.clone().filter(|_| request.changed_since.is_empty());
         let mut attempt = move |this: &Self, may_wait: bool| {
             if this.env.now() >= deadline {
                 return Err(Refusal::DeadlinePassed);
@@ -110,7 +112,7 @@ impl Replica {
             if request.merge.is_some() && merge.is_none() {
                 response.unfinished = true;
             } else if request.changed_since.is_empty() {
-                let merge = merge.as_ref().map(|it| -> &dyn IndexMerge { it });
+                let merge = merge.as_deref().map(|it| -> &dyn IndexMerge { it });
                 response = match this.read_entries(&request, class, merge, deadline, may_wait)? {
                     IndexRead::Done(response) => response,
                     uncached @ IndexRead::Uncached(_) => return Ok(uncached),
@@ -125,9 +127,9 @@ impl Replica {
         };
         let mut may_wait = false;
         let response = loop {
-            let job = self.off_thread(move |this| (attempt(this, may_wait), attempt));
+            let job = move |this: &Self| (attempt(this, may_wait), attempt);
             let read;
-            (read, attempt) = job.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?;
+            (read, attempt) = self.run_attempt(queued.as_deref(), deadline, job).await?;
             match read? {
                 IndexRead::Done(response) => break response,
                 IndexRead::Uncached(rows) => {
@@ -142,6 +144,25 @@ impl Replica {
             self.committed(&self.store.latest()).await?;
         }
         Ok(response)
+    }
+
+    /// Runs a job on a blocking thread. One that merges waits for its function's turn.
+    async fn run_attempt<T: Send + 'static>(
+        self: &Arc<Self>,
+        merge: Option<&impl QueuedMerge>,
+        deadline: Millis,
+        job: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let this = Arc::clone(self);
+        let done = match merge {
+            None => self.off_thread(|this| job(this)).await,
+            Some(merge) => tokio::select! {
+                biased;
+                done = merge.in_turn(move || job(&this)) => done,
+                () = self.env.sleep(deadline) => return Err(Refusal::DeadlinePassed),
+            },
+        };
+        done.map_err(|aborted| Refusal::Storage(aborted.to_string()))
     }
 
     fn read_entries(

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use meridian_service::pool::Holder;
 use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
-use meridian_types::{Epoch, ReadClass};
+use meridian_types::{Epoch, Millis, ReadClass};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
@@ -110,20 +110,25 @@ impl WatchSource {
             Err(error) => return self.rpc.answer_operation(caller, Err(error)),
         };
         self.spawn(move |this| async move {
-            let result = this.serve(request).await;
+            let result = this.serve(request, caller.deadline).await;
             this.rpc.answer_operation(caller, result);
             drop(permit);
         });
     }
 
-    /// Returns the encoded response.
-    pub(super) async fn serve(self: &Arc<Self>, request: Request) -> Result<Bytes, RequestError> {
+    /// Returns the encoded response. A watch on this node has no deadline, because it drops the call
+    /// when it ends.
+    pub(super) async fn serve(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Option<Millis>,
+    ) -> Result<Bytes, RequestError> {
         if self.env.is_stopping() {
             return Err(RequestError::Stopping);
         }
         Ok(Bytes::from(match request {
             Request::Poll(poll) => self.poll(poll).await?.encode_to_vec(),
-            Request::Fetch(fetch) => Box::pin(self.fetch(fetch)).await?.encode_to_vec(),
+            Request::Fetch(fetch) => Box::pin(self.fetch(fetch, deadline)).await?.encode_to_vec(),
             Request::Rows(rows) => Box::pin(self.key_rows(rows)).await?.encode_to_vec(),
             Request::Release(id) => {
                 self.snapshots.remove(id);
@@ -152,6 +157,7 @@ impl WatchSource {
     async fn fetch(
         self: &Arc<Self>,
         mut fetch: v1::WatchFetch,
+        deadline: Option<Millis>,
     ) -> Result<v1::WatchFetched, RequestError> {
         let mut watch = Watch::try_from(fetch.watch.take().unwrap_or_default())?;
         watch.summaries = fetch.summaries;
@@ -177,7 +183,11 @@ impl WatchSource {
             let read = read.map_err(|_aborted| RequestError::Stopping)?;
             // A crash of this process must not expire a cursor.
             self.replica.committed(&self.store.latest()).await.map_err(failed)?;
-            let answers = self.merged((&table, function), read).await;
+            let answers = self.merged((&table, function), read);
+            let answers = match deadline {
+                Some(deadline) => self.merger.within(&table.def, deadline, answers).await?,
+                None => answers.await,
+            };
             check_merge()?;
             if let Some(vnodes) = answers {
                 return Ok(v1::WatchFetched { vnodes, started_ms: self.starts.current() });

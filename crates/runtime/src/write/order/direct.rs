@@ -53,7 +53,7 @@ impl DirectWrites {
             }
             Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
         }
-        let edit = self.rows.edit_of(table, command).await?;
+        let edit = self.rows.edit_of(&scope.budget, table, command).await?;
         let mut found = None;
         if RowEvaluator::must_read(table, command) {
             found = Some(Box::pin(self.rows.read_for_minting(scope, table, command)).await?);

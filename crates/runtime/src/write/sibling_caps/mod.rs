@@ -78,6 +78,7 @@ impl SiblingCaps {
     /// Checks a put against this replica's row.
     pub(super) async fn cap_put(
         &self,
+        budget: &Budget,
         table: &TableRef,
         ValueCommand { key, write_id, .. }: &ValueCommand,
         write: &mut RowEdit,
@@ -103,7 +104,7 @@ impl SiblingCaps {
             return Ok(());
         };
         let new = NewValue { value: value.clone(), expires: expires.flatten(), context };
-        write.context = WriteContext::Seen(self.fit(table, key, stored.row, new).await?);
+        write.context = WriteContext::Seen(self.fit(budget, table, key, stored.row, new).await?);
         Ok(())
     }
 
@@ -115,7 +116,7 @@ impl SiblingCaps {
         tables: &[Arc<TableRef>],
         writes: &mut [BatchWrite],
     ) -> Result<(), RequestError> {
-        let mut reads = Vec::new();
+        let (budget, mut reads) = (Budget::new(call, self.env.now()), Vec::new());
         for (table, write) in tables.iter().zip(writes) {
             if self.needs_cap_check(table, &write.row.key, write.value.as_ref()) {
                 reads.push(async move {
@@ -130,7 +131,7 @@ impl SiblingCaps {
             let Some((table, write, row)) = read else { continue };
             let Some(value) = write.value.clone() else { continue };
             let new = NewValue { value, expires: write.expires, context: write.context.clone() };
-            write.context = self.fit(table, &write.row.key, row, new).await?;
+            write.context = self.fit(&budget, table, &write.row.key, row, new).await?;
         }
         Ok(())
     }
@@ -171,6 +172,7 @@ impl SiblingCaps {
     /// context to write with.
     async fn fit(
         &self,
+        budget: &Budget,
         table: &TableRef,
         key: &Bytes,
         mut row: Row,
@@ -189,7 +191,8 @@ impl SiblingCaps {
         if is_lattice {
             self.tracker.rest(hash, Siblings::of(row.entries()).bytes);
             let name = self.store.row_key(&table.def, key.clone());
-            row = self.folder.make_room(&name, &new.context).await.unwrap_or(row);
+            let folded = self.folder.make_room(&name, &new.context);
+            row = self.row_reader.in_time(budget, table, folded).await?.unwrap_or(row);
         }
         if fits {
             return Ok(new.context);

@@ -328,7 +328,8 @@ impl SerialOps {
     ) -> Result<Proposal, RequestError> {
         let mut plan = Plan::new(snapshot.state.clone(), snapshot.now);
         let mut steps = Vec::new();
-        for write in jobs.iter().filter_map(|job| job.work.value()) {
+        for job in jobs {
+            let Some(write) = job.work.value() else { continue };
             let stamp = self.store.tick(self.env.wall());
             let mut write = write.clone();
             if let Some(seen) = write.expected.as_ref().and_then(Expected::absent_at)
@@ -340,7 +341,9 @@ impl SerialOps {
             let (stamp, mut merged) = (stamp.map_err(|it| self.store_error(target, &it))?, Ok(()));
             if let Some(function) = target.table.validator() {
                 let (merger, limits) = ((&self.merger, function), &self.env.options().limits);
-                merged = Box::pin(merge_into(&mut write, &plan.state.values, merger, limits)).await;
+                let merging = merge_into(&mut write, &plan.state.values, merger, limits);
+                let merging = self.merger.within(&target.table.def, job.deadline, merging);
+                merged = Box::pin(merging).await.flatten();
             }
             steps.push(merged.and_then(|()| plan.step(&write, stamp)));
         }

@@ -189,14 +189,15 @@ impl SerialOps {
             }
             Answer::Read(snapshot) => {
                 let Snapshot { state, row, context, .. } = &*snapshot;
+                let (table, rows) = (&target.table, &self.row_reader);
                 if row.summary().is_some() {
-                    let merged =
-                        self.row_reader.merge_summarised(&target.table, target.name(), row).await;
+                    let merged = rows.merge_summarised(table, target.name(), row);
+                    let merged = rows.in_time(budget, table, merged).await?;
                     let token = seal(state, state.outline_version, context);
                     return Ok(merged.map(|value| ValueReply::read(vec![value], token)));
                 }
-                let (table, stored) = (&target.table, state.values.clone());
-                let values = self.row_reader.merge_values(table, target.name(), stored).await?;
+                let merged = rows.merge_values(table, target.name(), state.values.clone());
+                let values = rows.in_time(budget, table, merged).await??;
                 return Ok(Some(ValueReply::read(values, seal(state, None, context))));
             }
             Answer::Items(_) => return Err(unexpected_reply()),

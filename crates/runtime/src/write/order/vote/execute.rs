@@ -40,7 +40,7 @@ impl LedWrites {
         let (keyspace, level) = (table.def.keyspace, transaction.consistency);
         let (command, mut edit) = (strategy.command().filter(|_| !table.is_typed()), None);
         if let Some(command) = command {
-            edit = self.rows.edit_of(table, command).await?;
+            edit = self.rows.edit_of(&budget, table, command).await?;
         }
         // A version must come from the replica that will check it.
         if !transaction.read_only || transaction.with_versions || !transaction.watched.is_empty() {
@@ -104,7 +104,8 @@ impl LedWrites {
             && let [Outcome::Got(got)] = &mut outcomes[..]
         {
             let stored = std::mem::take(&mut got.values);
-            got.values = self.row_reader.merge_values(table, &command.key, stored).await?;
+            let merged = self.row_reader.merge_values(table, &command.key, stored);
+            got.values = self.row_reader.in_time(&budget, table, merged).await??;
         }
         outcome
     }
