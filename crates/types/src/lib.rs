@@ -37,9 +37,9 @@ pub use ids::{
 };
 pub use kept::KeptAs;
 pub use key::{KeyError, Limits, TableName, TableNameError};
+pub use mutation::{Mutation, broken, guarded};
 #[cfg(debug_assertions)]
-pub use mutation::leave_out;
-pub use mutation::{Mutation, broken};
+pub use mutation::{leave_out, leave_out_unguarded};
 pub use place::{RingPosition, RowKey};
 pub use row_name::RowName;
 pub use split::SplitVnode;

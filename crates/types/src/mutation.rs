@@ -177,6 +177,30 @@ pub enum Mutation {
     IgnorePledges,
     /// All attempts of a client's write at QUORUM run in the datacenter that a majority has chosen.
     IgnoreHomes,
+    /// An offer is void only once its witnesses have withdrawn it.
+    VoidUnansweredOffer,
+    /// A peer's replica states do not replace those that it read later.
+    TakeLateStates,
+    /// A folded value is the merge of all the values that it replaces.
+    FoldDropsInput,
+    /// Values are folded together only if their deadlines are close.
+    FoldAcrossDeadlines,
+    /// A background fold takes only settled writes.
+    FoldUnsettled,
+    /// A write that has seen all sources of a folded value supersedes it.
+    KeepSupersededFold,
+    /// An addition to a row is appended to its summary.
+    SummarySkipsAddition,
+    /// Any other change of a row deletes its summary.
+    KeepStaleSummary,
+    /// The merged value of a summary is used only until its first input expires.
+    SummaryOutlivesDeadline,
+    /// A row with a deadline is filed in the due index.
+    DueIndexSkipsDeadlines,
+    /// A row with a tombstone is filed in the due index.
+    DueIndexSkipsTombstones,
+    /// No row makes its reader panic, not even one that contains the word "panic".
+    PanicOnRow,
 }
 
 #[cfg(debug_assertions)]
@@ -187,6 +211,7 @@ mod switch {
 
     thread_local! {
         static BROKEN: Cell<Option<Mutation>> = const { Cell::new(None) };
+        static GUARDED: Cell<bool> = const { Cell::new(true) };
     }
 
     /// Whether this thread runs with a rule left out.
@@ -199,11 +224,25 @@ mod switch {
     /// several rules run beside each other.
     pub fn leave_out(rule: Option<Mutation>) {
         BROKEN.set(rule);
+        GUARDED.set(true);
+    }
+
+    /// As [`leave_out`], and also disables the assertions that would stop a node before a checker
+    /// can see the consequences.
+    pub fn leave_out_unguarded(rule: Mutation) {
+        BROKEN.set(Some(rule));
+        GUARDED.set(false);
+    }
+
+    /// Whether the assertions that a mutation trips are enabled on this thread.
+    #[must_use]
+    pub fn guarded() -> bool {
+        GUARDED.get()
     }
 }
 
 #[cfg(debug_assertions)]
-pub use switch::{broken, leave_out};
+pub use switch::{broken, guarded, leave_out, leave_out_unguarded};
 
 /// Whether a rule is left out: never, in this build.
 #[cfg(not(debug_assertions))]
@@ -211,4 +250,12 @@ pub use switch::{broken, leave_out};
 #[inline(always)]
 pub const fn broken(_rule: Mutation) -> bool {
     false
+}
+
+/// Whether the assertions that a mutation trips are enabled: always, in this build.
+#[cfg(not(debug_assertions))]
+#[must_use]
+#[inline(always)]
+pub const fn guarded() -> bool {
+    true
 }

@@ -13,7 +13,7 @@ mod record;
 
 use std::borrow::Cow;
 
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, Mutation, broken};
 
 use crate::renewal::Renewals;
 use crate::{Context, Dot, DotSet, Entry, Row};
@@ -92,6 +92,12 @@ impl Records {
             .map(|(dot, _)| dot)
     }
 
+    /// The record of a folded value, and the entries that have replaced the value or its parts.
+    pub(crate) fn deciding<'a>(&'a self, row: &'a Row, value: Dot) -> impl Iterator<Item = Dot> {
+        let own = self.all.iter().filter(move |(_, record)| record.value == value);
+        own.flat_map(|(dot, record)| self.replacing(row, record).chain([*dot]))
+    }
+
     pub(crate) fn remaining_parts(&self, fold: &Record) -> Option<Vec<Entry>> {
         fold.remainder(&self.replaced).or_else(|| fold.parts())
     }
@@ -103,6 +109,7 @@ impl Records {
     pub(crate) fn is_superseded(&self, row: &Row, fold: &Record) -> bool {
         match fold.is_provisional() {
             true => self.has_no_part_left(fold),
+            false if broken(Mutation::KeepSupersededFold) => false,
             false => self.replacing(row, fold).next().is_some(),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use meridian_types::{Hlc, Millis, ModuleId};
+use meridian_types::{Hlc, Millis, ModuleId, Mutation, broken};
 
 use super::Records;
 use super::record::{Lifetime, Marks, Record, encode_parts};
@@ -178,8 +178,9 @@ impl Fold {
         let first_deadline = self.lifetime.first_deadline.min(later.lifetime.first_deadline);
         let shortest_ttl_ms = self.lifetime.shortest_ttl_ms.min(later.lifetime.shortest_ttl_ms);
         let limit = first_deadline.plus(max_delay_ms.min(shortest_ttl_ms / TTL_DIVISOR));
-        let fits =
-            self.expires == later.expires || self.expires.is_some() && later.expires <= Some(limit);
+        let fits = self.expires == later.expires
+            || self.expires.is_some() && later.expires <= Some(limit)
+            || broken(Mutation::FoldAcrossDeadlines);
         if fits {
             self.inputs.extend_from_slice(&later.inputs);
             self.expires = later.expires;
@@ -243,6 +244,7 @@ impl Fold {
     pub fn values(&self) -> Vec<Bytes> {
         let mut seen = BTreeSet::new();
         let values = self.merged_entries().into_iter().filter_map(|entry| entry.value);
+        let values = values.skip(broken(Mutation::FoldDropsInput).into());
         values.filter(|value| seen.insert(value.clone())).collect()
     }
 

@@ -14,7 +14,7 @@ mod codec;
 mod compare;
 
 use bytes::Bytes;
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, Mutation, broken};
 
 use crate::write_contexts::{MAX_LINEAGE_RANGES, ranges, without_gaps};
 use crate::{Context, DotSet, Entry, Renewal, Row, RowVersion, later_deadline};
@@ -107,7 +107,9 @@ impl Summary {
     /// Whether it has a merged value that readers of this version of the function can use at `now`.
     #[must_use]
     pub fn serves(&self, function: u64, now: Millis) -> bool {
-        let is_current = |it: &MergedValue| it.until.is_none_or(|until| now < until);
+        let is_current = |it: &MergedValue| {
+            it.until.is_none_or(|until| now < until) || broken(Mutation::SummaryOutlivesDeadline)
+        };
         self.merged.as_ref().is_some_and(|it| it.function == function && is_current(it))
     }
 

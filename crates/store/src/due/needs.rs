@@ -6,7 +6,7 @@
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Expiry, Head, Kind, Leftovers, Subkey, TOMBSTONE_EXPIRY};
 use meridian_crdt::{ConflictPolicy, DotSet, Entry, Renewal, Row};
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, Mutation, broken};
 use smallvec::SmallVec;
 
 use super::DueIndex;
@@ -52,7 +52,7 @@ impl DueIndex {
         if table.is_typed() {
             waits |= add_typed(&mut slots, stored, row, before).unwrap_or(true);
         }
-        if waits {
+        if waits && !broken(Mutation::DueIndexSkipsTombstones) {
             slots.push(Slot::Waiting);
         }
         if !row.context().is_empty() {
@@ -61,7 +61,7 @@ impl DueIndex {
         let new = deadlines(table, stored, row).into_iter();
         for deadline in new.filter(|it| before.deadlines.binary_search(it).is_err()) {
             let slot = self.slot_of(deadline, written(row).unwrap_or_default(), stored);
-            if slots.last() != Some(&slot) {
+            if slots.last() != Some(&slot) && !broken(Mutation::DueIndexSkipsDeadlines) {
                 slots.push(slot);
             }
         }

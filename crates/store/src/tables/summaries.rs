@@ -12,6 +12,7 @@ use meridian_crdt::summary::Summary;
 use meridian_crdt::{Context, DecodeError, Delta, Entry, Row};
 use meridian_lsm::{Db, Error, Looked, Recovery, Snapshot, Tree, TreeConfig, WriteBatch};
 use meridian_types::varint::{Reader, put_bytes};
+use meridian_types::{Mutation, broken};
 
 use super::table::Table;
 use crate::engine::counters::Count;
@@ -49,18 +50,20 @@ impl Summaries {
     #[inline]
     pub(crate) fn follow(&self, batch: &mut WriteBatch, key: &[u8], delta: &Delta) {
         let Some(tree) = &*self.tree.load() else { return };
-        if is_addition(delta) {
+        if !is_addition(delta) {
+            self.discard(batch, key);
+        } else if !broken(Mutation::SummarySkipsAddition) {
             let mut operand = Vec::new();
             put_bytes(&mut operand, &delta.to_bytes());
             batch.merge(tree, key, operand);
-        } else {
-            batch.delete(tree, key);
         }
     }
 
     #[inline]
     pub(super) fn discard(&self, batch: &mut WriteBatch, key: &[u8]) {
-        if let Some(tree) = &*self.tree.load() {
+        if let Some(tree) = &*self.tree.load()
+            && !broken(Mutation::KeepStaleSummary)
+        {
             batch.delete(tree, key);
         }
     }
