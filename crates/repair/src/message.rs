@@ -26,7 +26,7 @@ pub enum RepairRequest {
         losses: bool,
         /// What the asker is not sound for: the asked need not wait until it asks itself. `None`: the
         /// asker has an older version, and does not say.
-        unsound: Option<Vec<(VnodeId, PeerStanding)>>,
+        unsound: Option<ReplicaStates>,
     },
     /// Requests a [`ClockReport`].
     Report(AskReport),
@@ -117,6 +117,33 @@ pub enum RepairRequest {
     },
 }
 
+/// The shared vnodes that are not intact on the sender.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaStates {
+    /// Their states, in the order of the vnodes.
+    pub vnodes: Vec<(VnodeId, PeerStanding)>,
+    /// When the sender read them.
+    pub version: StatesVersion,
+}
+
+/// Orders the [`ReplicaStates`] of one node, because its requests and replies overtake each other.
+/// Earlier releases send the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StatesVersion {
+    /// A random number for each run of the node.
+    pub process: u64,
+    /// Rises before each reading.
+    pub sequence: u64,
+}
+
+impl StatesVersion {
+    /// Whether these states are known to have been read before the others.
+    #[must_use]
+    pub const fn precedes(self, other: Self) -> bool {
+        self.process == other.process && self.sequence < other.sequence
+    }
+}
+
 /// Asks how the clocks of the shared vnodes have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskReport {
@@ -131,7 +158,7 @@ pub struct AskReport {
     /// How old they may be, in milliseconds.
     pub behind_ms: u64,
     /// The sender's vnodes that are not intact.
-    pub unsound: Vec<(VnodeId, PeerStanding)>,
+    pub unsound: ReplicaStates,
 }
 
 /// The answer to [`AskReport`].
@@ -140,7 +167,7 @@ pub struct ClockReport {
     /// The changes.
     pub changes: ClockChanges,
     /// The sender's vnodes that are not intact.
-    pub unsound: Vec<(VnodeId, PeerStanding)>,
+    pub unsound: ReplicaStates,
     /// A digest of the keyspaces that the sender knows, with their datacenters.
     pub keyspaces: u64,
     /// The sender's time.
@@ -282,14 +309,14 @@ pub enum RepairReply {
     Same {
         /// The shared vnodes that the peer is not sound for, in their order, as they were before
         /// their clocks were looked at.
-        unsound: Vec<(VnodeId, PeerStanding)>,
+        unsound: ReplicaStates,
     },
     /// They are not.
     Differs {
         /// Digests of the clocks of the shared vnodes, in their order.
         digests: Vec<(VnodeId, u128)>,
         /// As in [`Self::Same`].
-        unsound: Vec<(VnodeId, PeerStanding)>,
+        unsound: ReplicaStates,
     },
     /// The changes of the peer's clocks.
     Report(ClockReport),

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use meridian_coordinator::PeerSilence;
+use meridian_repair::message::{ReplicaStates, StatesVersion};
 use meridian_telemetry::{Metrics, PeerMetrics};
 use meridian_topology::Topology;
 use meridian_types::{
-    Goods, KeyspaceId, Millis, NodeId, NodeState, PeerStanding, ReadClass, VnodeId, VnodeKind,
+    Goods, KeyspaceId, Millis, Mutation, NodeId, NodeState, ReadClass, VnodeId, VnodeKind, broken,
 };
 use parking_lot::Mutex;
 
@@ -51,6 +52,8 @@ pub(crate) struct Peer {
     differing_vnodes: AtomicU64,
     /// The read eligibility that the peer reported for its vnodes that are not intact.
     unsound: ArcSwapOption<Unsound>,
+    /// The latest version of those states for each keyspace. Held while `unsound` changes.
+    states_versions: Mutex<BTreeMap<KeyspaceId, StatesVersion>>,
     half_round_trip_ms: AtomicU64,
     stopping: AtomicBool,
     /// Whether the last comparison of clocks with it timed out while its link was up.
@@ -144,6 +147,7 @@ impl Peers {
                 fetching_catalog: tokio::sync::Mutex::default(),
                 differing_vnodes,
                 unsound,
+                states_versions: Mutex::default(),
                 half_round_trip_ms: AtomicU64::new(0),
                 fails_comparisons: AtomicBool::new(false),
                 stopping: AtomicBool::new(false),
@@ -180,17 +184,25 @@ impl Peers {
         }
     }
 
-    /// Records which vnodes of a keyspace a peer reported as not intact.
+    /// Records which vnodes of a keyspace a peer reported as not intact, unless a later report has
+    /// overtaken this one.
     pub(crate) fn note_replica_states(
         &self,
         id: NodeId,
         keyspace: KeyspaceId,
-        unsound: &[(VnodeId, PeerStanding)],
+        states: &ReplicaStates,
     ) {
         let Some(peer) = self.get(id) else { return };
+        let mut versions = peer.states_versions.lock();
+        let latest = versions.entry(keyspace).or_default();
+        if states.version.precedes(*latest) && !broken(Mutation::TakeLateStates) {
+            return;
+        }
+        *latest = states.version;
         let before = peer.unsound.load();
         let known = before.as_ref().and_then(|known| known.get(&keyspace));
-        let now: BTreeMap<VnodeId, Goods> = unsound
+        let now: BTreeMap<VnodeId, Goods> = states
+            .vnodes
             .iter()
             .filter(|(_, standing)| standing.kind != VnodeKind::Sound)
             .map(|(vnode, standing)| (*vnode, standing.goods))

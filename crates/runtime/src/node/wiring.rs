@@ -193,8 +193,9 @@ impl Subsystems {
             dropped });
         let handoff = build!(Handoff { env store health cluster rpc hints pause; waits });
 
-        let rebuild_state = build!(RebuildState { env store health cluster replica; reports
-            status });
+        let process = env.random();
+        let rebuild_state = build!(RebuildState { env store health cluster replica process; reports
+            status readings });
         let gaps = Arc::new(Gaps::default());
         let reporter = build!(Reporter: env store cluster rpc replica rebuild_state);
         let completeness = build!(Completeness { env cluster rpc reporter; claims });

@@ -151,7 +151,6 @@ impl Rebuilder {
         let before = self.off_thread(before).await.ok()?;
         let timeout_ms = COMPARE_TIMEOUT_MS * (1 + self.crowding());
         let compared = self.anti_entropy.compare(peer, keyspace, true, timeout_ms).await?;
-        self.cluster.peers().note_replica_states(peer, keyspace, &compared.unsound);
         // A write that changed nothing leaves a receipt even in an empty vnode.
         let is_empty_there = |(vnode, before): &&(VnodeId, Before)| {
             shown_by(peer, *vnode, *before, &compared)

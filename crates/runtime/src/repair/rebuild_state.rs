@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use meridian_crdt::VnodeClock;
 use meridian_node::layouts::MovesEvent;
 use meridian_node::{Lack, Outlook, RebuildEvent};
+use meridian_repair::message::{ReplicaStates, StatesVersion};
 use meridian_store::{EndedPull, OtherReplicas, Progress, Store, StoreError};
 use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId, VnodeKind};
 
@@ -29,6 +31,10 @@ pub(crate) struct RebuildState {
     pub(crate) reports: InOrder,
     /// The rebuild status that the control plane published last.
     pub(crate) status: ArcSwap<Outlook>,
+    /// A random number for this run of the node.
+    pub(crate) process: u64,
+    /// How often the replica states have been read for a peer.
+    pub(crate) readings: AtomicU64,
 }
 
 impl RebuildState {
@@ -107,17 +113,24 @@ impl RebuildState {
     }
 
     /// The states of the vnodes that are not intact, for a peer. With `losses`, also of those that
-    /// have ever lost data.
+    /// have ever lost data. `vnodes` chooses those to look at.
     pub(super) fn unsound(
         &self,
         keyspace: KeyspaceId,
-        vnodes: &[VnodeId],
+        vnodes: impl FnOnce() -> Vec<VnodeId>,
         losses: bool,
-    ) -> Vec<(VnodeId, PeerStanding)> {
+    ) -> ReplicaStates {
+        // The version comes first, so a higher one includes every change that preceded a lower one.
+        let version = StatesVersion {
+            process: self.process,
+            sequence: self.readings.fetch_add(1, Ordering::SeqCst),
+        };
+        let vnodes = &vnodes()[..];
         let unsound = (!losses).then(|| self.store.unsound(keyspace, vnodes));
         let looked_at = unsound.as_deref().unwrap_or(vnodes).iter().copied();
         let told = looked_at.map(|vnode| (vnode, self.store.peer_standing(keyspace, vnode)));
-        told.filter(|(_, standing)| *standing != PeerStanding::SOUND).collect()
+        let vnodes = told.filter(|(_, standing)| *standing != PeerStanding::SOUND).collect();
+        ReplicaStates { vnodes, version }
     }
 
     /// Whether a migration has yet to fill the vnode.

@@ -7,12 +7,12 @@ use meridian_crdt::Moment;
 use meridian_node::limits::COMPARE_TIMEOUT_MS;
 use meridian_node::{AntiEntropyEvent, Differences, NodeEvent};
 use meridian_repair::message::{
-    AskCoverage, AskReport, ClockReport, NodeCoverage, RepairReply, RepairRequest,
+    AskCoverage, AskReport, ClockReport, NodeCoverage, RepairReply, RepairRequest, ReplicaStates,
 };
 use meridian_repair::{Asked, Missing, OwnVnode, Reached, Reports};
 use meridian_store::Store;
 use meridian_topology::{Placement, Reach};
-use meridian_types::{DcId, KeyspaceId, Millis, NodeId, PeerStanding, ReadClass, VnodeId};
+use meridian_types::{DcId, KeyspaceId, Millis, NodeId, ReadClass, VnodeId};
 use meridian_wire::replica::{decode_reached, encode_reached};
 use parking_lot::Mutex;
 
@@ -73,7 +73,6 @@ pub(crate) struct Reporter {
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
     rebuild_state: Arc<RebuildState>,
-    process: u64,
     /// Held while vnodes are locked, so only blocking jobs take it.
     keyspaces: Mutex<BTreeMap<KeyspaceId, Keyspace>>,
     answer: Mutex<Option<Answer>>,
@@ -92,7 +91,7 @@ impl Reporter {
         replica: Arc<Replica>,
         rebuild_state: Arc<RebuildState>,
     ) -> Self {
-        let (process, (keyspaces, answer, lags, moments)) = (env.random(), Default::default());
+        let (keyspaces, answer, lags, moments) = Default::default();
         // Without the record, sessions depend on the other nodes or on the source.
         let reached = store.reached().ok().and_then(|record| decode_reached(&record).ok());
         Self {
@@ -102,7 +101,6 @@ impl Reporter {
             rpc,
             replica,
             rebuild_state,
-            process,
             keyspaces,
             answer,
             lags,
@@ -117,7 +115,7 @@ impl Reporter {
     }
 
     pub(super) fn moment(&self) -> Moment {
-        Moment { process: self.process, time: self.now() }
+        Moment { process: self.rebuild_state.process, time: self.now() }
     }
 
     /// Blocks while it stores a change.
@@ -290,13 +288,14 @@ impl Reporter {
         change(self.lags.lock().entry(peer).or_default().entry(keyspace).or_default());
     }
 
-    fn unsound(&self, keyspace: KeyspaceId, peer: NodeId) -> Vec<(VnodeId, PeerStanding)> {
-        let shared = self.cluster.shared_vnodes(keyspace, peer);
-        let Some(mut unsound) = self.own_unsound(keyspace) else {
-            return self.rebuild_state.unsound(keyspace, &shared, false);
+    fn unsound(&self, keyspace: KeyspaceId, peer: NodeId) -> ReplicaStates {
+        let candidates = || {
+            let shared = self.cluster.shared_vnodes(keyspace, peer);
+            let Some(mut unsound) = self.own_unsound(keyspace) else { return shared.to_vec() };
+            unsound.retain(|vnode| shared.binary_search(vnode).is_ok());
+            unsound
         };
-        unsound.retain(|vnode| shared.binary_search(vnode).is_ok());
-        self.rebuild_state.unsound(keyspace, &unsound, false)
+        self.rebuild_state.unsound(keyspace, candidates, false)
     }
 
     /// The local vnodes that are not intact; `None` until the journal has the present placement.

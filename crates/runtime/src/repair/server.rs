@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use meridian_node::{AntiEntropyEvent, NodeEvent};
-use meridian_repair::message::{PullRequest, RepairReply, RepairRequest};
+use meridian_repair::message::{PullRequest, RepairReply, RepairRequest, ReplicaStates};
 use meridian_store::Store;
-use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId};
+use meridian_types::{KeyspaceId, NodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::anti_entropy::AntiEntropy;
@@ -35,7 +35,7 @@ impl RepairServer {
     fn note_peer(
         &self,
         (peer, keyspace): (NodeId, KeyspaceId),
-        unsound: Option<&[(VnodeId, PeerStanding)]>,
+        unsound: Option<&ReplicaStates>,
         gaps: bool,
     ) {
         if let Some(unsound) = unsound {
@@ -58,7 +58,7 @@ impl RepairServer {
             }
             let reply = match request {
                 RepairRequest::Compare { keyspace, digest, gaps, losses, unsound } => {
-                    this.note_peer((caller.node, keyspace), unsound.as_deref(), gaps);
+                    this.note_peer((caller.node, keyspace), unsound.as_ref(), gaps);
                     this.anti_entropy.compare_clocks(caller.node, keyspace, (digest, losses))
                 }
                 RepairRequest::Report(request) => {

@@ -39,6 +39,7 @@ mod pops;
 mod put_contexts;
 mod queued_writes;
 mod registered;
+mod replica_states;
 mod replicas;
 mod retries;
 mod scans;
@@ -375,7 +376,7 @@ fn a_node_that_was_away_gets_its_hints() {
     assert_eq!(cluster.get(3, "a", ConsistencyLevel::All), ["value"]);
 }
 
-/// What answers a comparison of clocks.
+/// Whether a message answers a comparison of clocks.
 fn compares_clocks(body: &PeerBody) -> bool {
     matches!(
         body,
@@ -383,26 +384,6 @@ fn compares_clocks(body: &PeerBody) -> bool {
             RepairReply::Same { .. } | RepairReply::Differs { .. } | RepairReply::Report(_)
         )
     )
-}
-
-#[test]
-fn who_compares_clocks_says_what_it_is_not_sound_for() {
-    let mut cluster = Cluster::of(3);
-    let unsound = |cluster: &Cluster| {
-        let view = cluster.world.run(cluster.call(1, Request::Cluster)).unwrap();
-        let Outcome::Cluster(view) = view else { panic!("it was asked for the cluster") };
-        view.nodes.iter().find(|node| node.id == NodeId(3)).unwrap().unsound_vnodes
-    };
-    cluster.world.pass(30_000);
-    assert_eq!(unsound(&cluster), 0);
-    *cluster.world.lost.lock() = Some(compares_clocks);
-    cluster.put(1, "a", "value", ConsistencyLevel::All);
-    cluster.cut(NodeId(3), 1);
-    cluster.world.pass(5_000);
-    assert!(unsound(&cluster) > 0, "node 1 hears no answer, but it is asked");
-    *cluster.world.lost.lock() = None;
-    cluster.world.pass(60_000);
-    assert_eq!(unsound(&cluster), 0);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_crdt::Row;
 use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, RepairReply,
-    RepairRequest,
+    RepairRequest, ReplicaStates, StatesVersion,
 };
 use meridian_types::{
     Epoch, Goods, Incarnation, KeyspaceId, NodeId, PeerStanding, TableId, VnodeId, VnodeKind,
@@ -302,10 +302,7 @@ impl TryFrom<v1::RepairReply> for RepairReply {
 }
 
 /// Two flat arrays: a node compares tens of thousands of vnodes at once.
-fn digests_of(
-    digests: &[(VnodeId, u128)],
-    unsound: &[(VnodeId, PeerStanding)],
-) -> v1::ClockDigests {
+fn digests_of(digests: &[(VnodeId, u128)], unsound: &ReplicaStates) -> v1::ClockDigests {
     let mut bytes = Vec::with_capacity(digests.len() * DIGEST_BYTES);
     for (_, digest) in digests {
         bytes.extend_from_slice(&digest.to_be_bytes());
@@ -314,23 +311,27 @@ fn digests_of(
     v1::ClockDigests { vnodes, digests: Bytes::from(bytes), unsound: unsound_of(unsound) }
 }
 
-pub(super) fn unsound_of(unsound: &[(VnodeId, PeerStanding)]) -> Option<v1::Unsound> {
-    if unsound.is_empty() {
+pub(super) fn unsound_of(unsound: &ReplicaStates) -> Option<v1::Unsound> {
+    if *unsound == ReplicaStates::default() {
         return None;
     }
+    let ReplicaStates { vnodes: unsound, version: StatesVersion { process, sequence } } = unsound;
     let mut bytes = Vec::with_capacity(unsound.len() * STANDING_BYTES);
     for (_, standing) in unsound {
         bytes.extend_from_slice(&[standing.kind as u8, standing.goods.bits()]);
         bytes.extend_from_slice(&standing.loss.0.to_be_bytes());
     }
     let vnodes = unsound.iter().map(|(vnode, _)| vnode.0).collect();
-    Some(v1::Unsound { vnodes, standings: Bytes::from(bytes) })
+    Some(v1::Unsound {
+        vnodes,
+        standings: Bytes::from(bytes),
+        process: *process,
+        sequence: *sequence,
+    })
 }
 
-pub(super) fn standings_of(
-    unsound: Option<v1::Unsound>,
-) -> Result<Vec<(VnodeId, PeerStanding)>, WireFault> {
-    let Some(v1::Unsound { vnodes, standings }) = unsound else { return Ok(Vec::new()) };
+pub(super) fn standings_of(unsound: Option<v1::Unsound>) -> Result<ReplicaStates, WireFault> {
+    let v1::Unsound { vnodes, standings, process, sequence } = unsound.unwrap_or_default();
     let (each, rest) = standings.as_chunks::<STANDING_BYTES>();
     if each.len() != vnodes.len() || !rest.is_empty() {
         let (vnodes, bytes) = (vnodes.len(), standings.len());
@@ -341,7 +342,8 @@ pub(super) fn standings_of(
         let [kind, goods, loss @ ..] = bytes;
         Ok((VnodeId(vnode), standing(*kind, *goods, u64::from_be_bytes(*loss))?))
     };
-    vnodes.into_iter().zip(each).map(one).collect()
+    let vnodes = vnodes.into_iter().zip(each).map(one).collect::<Result<_, WireFault>>()?;
+    Ok(ReplicaStates { vnodes, version: StatesVersion { process, sequence } })
 }
 
 fn standing(kind: u8, goods: u8, loss: u64) -> Result<PeerStanding, WireFault> {

@@ -1,7 +1,8 @@
 //! Summarises this node's vnode clocks for a peer that shares the vnodes.
 
 use meridian_repair::combined_digest;
-use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId};
+use meridian_repair::message::ReplicaStates;
+use meridian_types::{KeyspaceId, NodeId, VnodeId};
 
 use super::AntiEntropy;
 
@@ -12,7 +13,7 @@ pub(super) struct OwnClocks {
     /// The digest of each.
     pub(super) each: Vec<(VnodeId, u128)>,
     /// The vnodes that are not intact on this node.
-    pub(super) unsound: Vec<(VnodeId, PeerStanding)>,
+    pub(super) unsound: ReplicaStates,
 }
 
 impl AntiEntropy {
@@ -22,7 +23,7 @@ impl AntiEntropy {
         let vnodes = self.cluster.shared_vnodes(keyspace, peer);
         // The states are read before the clocks, so that the clocks contain everything that the
         // states claim.
-        let unsound = self.rebuild_state.unsound(keyspace, &vnodes, losses);
+        let unsound = self.rebuild_state.unsound(keyspace, || vnodes.to_vec(), losses);
         let each = self.store.clock_digests(keyspace, &vnodes);
         let digest = combined_digest(each.iter().copied());
         OwnClocks { digest, each, unsound }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_repair::differing;
-use meridian_repair::message::{RepairReply, RepairRequest};
+use meridian_repair::message::{RepairReply, RepairRequest, ReplicaStates};
 use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId};
 
 use super::AntiEntropy;
@@ -17,7 +17,7 @@ pub(crate) struct Comparison {
     /// The peer's digests, taken later; `None` if all are equal.
     theirs: Option<Vec<(VnodeId, u128)>>,
     /// The vnodes that are not intact on the peer.
-    pub(crate) unsound: Vec<(VnodeId, PeerStanding)>,
+    unsound: Vec<(VnodeId, PeerStanding)>,
 }
 
 impl Comparison {
@@ -62,6 +62,8 @@ impl AntiEntropy {
             RepairReply::Differs { digests, unsound } => (Some(digests), unsound),
             _ => return None,
         };
+        self.cluster.peers().note_replica_states(peer, keyspace, &unsound);
+        let ReplicaStates { vnodes: unsound, .. } = unsound;
         Some(Comparison { mine, theirs, unsound })
     }
 }

@@ -112,25 +112,32 @@ fn a_read_says_what_it_waits_for() {
 
 #[test]
 fn a_comparison_of_clocks() {
+    use meridian_repair::message::{ReplicaStates, StatesVersion};
+    let none = ReplicaStates::default;
     let compare = |gaps, unsound| {
         let (keyspace, losses) = (KeyspaceId(1), false);
         PeerBody::Repair(RepairRequest::Compare { keyspace, digest: 5, gaps, losses, unsound })
     };
     golden(compare(false, None), "08ac022a0f0a0d08011209110500000000000000");
     golden(compare(true, None), "08ac022a110a0f080112091105000000000000001801");
-    golden(compare(false, Some(Vec::new())), "08ac022a110a0f080112091105000000000000002a00");
+    golden(compare(false, Some(none())), "08ac022a110a0f080112091105000000000000002a00");
     let digests = vec![(VnodeId(1), 2), (VnodeId(300), 4)];
     let standing = PeerStanding {
         kind: VnodeKind::Suspect,
         goods: Goods::from_bits(3).unwrap(),
         loss: Incarnation(7),
     };
-    let unsound = vec![(VnodeId(300), standing)];
+    let unsound = ReplicaStates { vnodes: vec![(VnodeId(300), standing)], ..none() };
     golden(
         PeerBody::RepairReply(RepairReply::Same { unsound: unsound.clone() }),
         "08ac0232140a120a100a02ac02120a01030000000000000007",
     );
-    golden(PeerBody::RepairReply(RepairReply::Same { unsound: Vec::new() }), "08ac0232020a00");
+    golden(PeerBody::RepairReply(RepairReply::Same { unsound: none() }), "08ac0232020a00");
+    let ordered = ReplicaStates { version: StatesVersion { process: 7, sequence: 9 }, ..none() };
+    golden(
+        PeerBody::RepairReply(RepairReply::Same { unsound: ordered }),
+        "08ac02320f0a0d0a0b1907000000000000002009",
+    );
     let must_sweep = true;
     let page = PullPage { standing, must_sweep, ..PullPage::default() };
     golden(
@@ -142,7 +149,7 @@ fn a_comparison_of_clocks() {
         "08ac02323b12390a0301ac02122000000000000000000000000000000002000000000000000000000000000000041a100a02ac02120a01030000000000000007",
     );
     golden(
-        PeerBody::RepairReply(RepairReply::Differs { digests, unsound: Vec::new() }),
+        PeerBody::RepairReply(RepairReply::Differs { digests, unsound: none() }),
         "08ac02322912270a0301ac0212200000000000000000000000000000000200000000000000000000000000000004",
     );
 }

@@ -4,12 +4,12 @@ use meridian_crdt::{Actor, Closing, Dot, Evidence, Moment, Promise};
 use meridian_repair::message::{
     AskCoverage, AskReceipts, AskReport, ClockReport, DigestPart, DigestedPart, HeldSpan,
     NodeCoverage, PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledReceipts,
-    PulledRow, ToldEvidence,
+    PulledRow, ReplicaStates, StatesVersion, ToldEvidence,
 };
 use meridian_repair::{ClockChanges, Coverage, Premise, Reached};
 use meridian_types::{
-    Asked, DcId, Epoch, Hlc, Incarnation, KeyspaceId, Lives, Millis, NodeId, PeerStanding, TableId,
-    Verdict, VnodeId,
+    Asked, DcId, Epoch, Hlc, Incarnation, KeyspaceId, Lives, Millis, NodeId, TableId, Verdict,
+    VnodeId,
 };
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
@@ -221,8 +221,12 @@ fn digested_part() -> impl Strategy<Value = DigestedPart> {
     )
 }
 
-fn unsound() -> impl Strategy<Value = Vec<(VnodeId, PeerStanding)>> {
-    vec((any::<u32>().prop_map(VnodeId), standing()), 0..5)
+fn unsound() -> impl Strategy<Value = ReplicaStates> {
+    let version =
+        any::<(u64, u64)>().prop_map(|(process, sequence)| StatesVersion { process, sequence });
+    (vec((any::<u32>().prop_map(VnodeId), standing()), 0..5), option::of(version)).prop_map(
+        |(vnodes, version)| ReplicaStates { vnodes, version: version.unwrap_or_default() },
+    )
 }
 
 fn told_evidence() -> impl Strategy<Value = ToldEvidence> {
