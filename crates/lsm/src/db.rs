@@ -364,6 +364,13 @@ impl Db {
         self.core.log.poisoned()
     }
 
+    /// The first corruption that a read of an SSTable or a blob file has met since the opening, even
+    /// if its caller has ignored the error.
+    #[must_use]
+    pub fn corruption(&self) -> Option<Error> {
+        self.core.garbage.corruption()
+    }
+
     /// Why the last flush or compaction failed, if it did.
     #[must_use]
     pub fn job_failure(&self) -> Option<Error> {

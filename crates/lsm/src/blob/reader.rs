@@ -136,6 +136,7 @@ impl BlobFile {
             return Err(corrupt("a blob reference points outside the file"));
         }
         read_value(&*self.file, &self.path, at, key)
+            .inspect_err(|error| self.garbage.note_read(error))
     }
 
     /// Reads the whole file and compares it with the manifest.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 
 use super::format::id_of;
+use crate::error::Error;
 
 #[derive(Debug, Default)]
 pub(crate) struct Garbage {
@@ -13,9 +14,23 @@ pub(crate) struct Garbage {
     /// Tables that are in no version and whose files may be found on the disk, now or after a power
     /// cut.
     obsolete: Mutex<BTreeSet<u64>>,
+    /// The first corruption that a read has met. Its file must be replaced.
+    corruption: Mutex<Option<Error>>,
 }
 
 impl Garbage {
+    /// Remembers a failed read of a file, so that its repair does not depend on the reader.
+    #[cold]
+    pub(crate) fn note_read(&self, error: &Error) {
+        if error.is_corruption() {
+            self.corruption.lock().get_or_insert_with(|| error.clone());
+        }
+    }
+
+    pub(crate) fn corruption(&self) -> Option<Error> {
+        self.corruption.lock().clone()
+    }
+
     pub(crate) fn take(&self) -> Vec<PathBuf> {
         std::mem::take(&mut self.files.lock())
     }

@@ -227,7 +227,7 @@ impl Table {
         if let Some(found) = self.cache.partition(id, offset, may_stay) {
             return Ok(found);
         }
-        let raw = read_raw(&*self.file, &self.path, handle, None)?;
+        let raw = self.read(handle, None)?;
         let damage = |_malformed| Error::corruption(&self.path, offset, what);
         let read = parse(raw).map_err(damage)?;
         if may_stay && !keep(slot, &read, &self.pinned) {

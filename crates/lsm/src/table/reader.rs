@@ -294,14 +294,23 @@ impl Table {
     /// kept, and must not keep all of what was read with them.
     fn raw(&self, handle: Handle, stored: Option<Bytes>, keep: bool) -> Result<Bytes, Error> {
         let dictionary = self.dictionary.as_ref();
-        let Some(stored) = stored else {
-            return read_raw(&*self.file, &self.path, handle, dictionary);
-        };
-        Ok(match unpack(&self.path, handle, &stored, dictionary)? {
+        let Some(stored) = stored else { return self.read(handle, dictionary) };
+        let unpacked = unpack(&self.path, handle, &stored, dictionary);
+        Ok(match unpacked.inspect_err(|error| self.garbage.note_read(error))? {
             Unpacked::Raw(raw) => Bytes::from(raw),
             Unpacked::Stored(len) if keep => Bytes::copy_from_slice(&stored[..len]),
             Unpacked::Stored(len) => stored.slice(..len),
         })
+    }
+
+    /// Reads a block or a partition from the file.
+    pub(super) fn read(
+        &self,
+        handle: Handle,
+        dictionary: Option<&Dictionary>,
+    ) -> Result<Bytes, Error> {
+        read_raw(&*self.file, &self.path, handle, dictionary)
+            .inspect_err(|error| self.garbage.note_read(error))
     }
 
     /// As [`Table::block`], for those who want others as well.

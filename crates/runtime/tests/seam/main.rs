@@ -8,6 +8,7 @@ mod catalog_races;
 mod channels;
 mod clocks;
 mod cold_reads;
+mod corrupt_blocks;
 mod counts;
 mod dropped;
 mod evaluation;

@@ -137,8 +137,8 @@ impl Engine {
         }
         let known = self.damage.lock().clone().map(|(why, _)| why);
         known.or_else(|| {
-            let failure = StoreError::from(self.db.job_failure()?);
-            // If it cannot be noted now, it is at the next look: the job fails until then.
+            let failure = StoreError::from(self.db.corruption().or_else(|| self.db.job_failure())?);
+            // If it cannot be noted now, it is at the next look: the engine keeps the failure.
             let is_noted = self.note_damage(&failure).unwrap_or(false);
             is_noted.then(|| failure.to_string())
         })

@@ -149,9 +149,9 @@ fn start(fs: &MemFs, metadata: &MemMetadata, truth: &Rows, fresh: u64) -> (Store
         let options = StoreOptions { sync: SyncPolicy::Always, ..options() };
         let (store, opened) = open_with(1, fs, metadata, options, fresh + again).unwrap();
         let Err(damage) = read_all(&store, truth) else { return (store, opened) };
-        assert!(store.must_stop().is_none());
-        assert!(damage.is_corruption() && store.note_damage(&damage).unwrap(), "{damage}");
-        assert_eq!(store.must_stop(), Some(damage.to_string()));
+        assert!(damage.is_corruption(), "{damage}");
+        assert!(store.must_stop().is_some(), "the read alone asks for a restart");
+        assert_eq!(store.corrupt_file().as_deref(), damage.damaged_file());
     }
     panic!("it does not end");
 }
