@@ -31,6 +31,7 @@ mod lost_rows;
 mod many;
 mod merging;
 mod moves;
+mod offers;
 mod operations;
 mod owners;
 mod panics;

@@ -14,7 +14,7 @@ use meridian_crdt::{Delta, fingerprint};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Applied, LocalWrite, Store, StoreError};
 use meridian_types::{
-    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, ReadClass, RowKey, WriteId, broken,
+    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, ReadClass, RowKey, WriteId, broken, guarded,
 };
 
 use super::rivals::{self, Search};
@@ -123,10 +123,22 @@ impl Drop for Unsent {
     fn drop(&mut self) {
         if let Some(mut offer) = self.0.take() {
             offer.claim = None;
+            offer.witnesses.clear();
             offer.attempt.witnesses.clear();
             offer.abandon();
         }
     }
+}
+
+/// What became of an offer that its minter has abandoned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// Some replica has stored it.
+    Stored,
+    /// Every witness has withdrawn it, and would remember it. No replica ever stores it.
+    Void,
+    /// No replica has it now, but a witness may have had it and lost it.
+    Untraced,
 }
 
 /// The replicas that a minter asks before it sends an offer.
@@ -344,20 +356,30 @@ impl Offers {
                 .keyspace(keyspace)
                 .is_some_and(|it| it.is_owner(vnode, self.env.id()))
         };
+        let is_seen = || self.store.clock(keyspace, vnode).contains(dot);
+        let is_named = |node: &NodeId| offer.attempt.witnesses.iter().any(|it| it.node == *node);
+        assert!(
+            offer.witnesses.iter().all(is_named),
+            "every witness of an offer is asked to withdraw it"
+        );
         while is_owner() {
-            let is_seen = || self.store.clock(keyspace, vnode).contains(dot);
-            let is_used =
-                if is_seen() { Some(true) } else { self.is_stored_elsewhere(&call, offer).await };
-            if let Some(deltas) = group.deltas().filter(|_| is_used == Some(true)) {
+            let fate =
+                if is_seen() { Some(Fate::Stored) } else { self.fate_of(&call, offer).await };
+            if fate == Some(Fate::Void) && guarded() {
+                // The clock contains every dot of a retired incarnation.
+                let clock = self.store.clock(keyspace, vnode);
+                let has_arrived = clock.contains(dot) && !clock.dots().is_closed(dot.actor);
+                debug_assert!(!has_arrived, "no replica has stored a void offer");
+            }
+            if let Some(deltas) = group.deltas().filter(|_| fate == Some(Fate::Stored)) {
                 let decided = LocalState::Decided { level: ConsistencyLevel::One };
                 // If this fails here, repair or the next turn brings the write.
                 drop(self.writes.replicate(&call, deltas, decided).acknowledged().await);
             }
-            if (is_used == Some(false) || is_seen())
-                && self.store.release_dot(keyspace, vnode, dot).is_ok()
-            {
+            let is_unused = matches!(fate, Some(Fate::Void | Fate::Untraced));
+            if (is_unused || is_seen()) && self.store.release_dot(keyspace, vnode, dot).is_ok() {
                 // No write brings the others an unused dot, so they would have a gap until repair.
-                if is_used == Some(false) {
+                if is_unused {
                     let replicas = self.cluster.live_replicas(&offer.write.row).into_iter();
                     for peer in replicas.filter(|it| *it != self.env.id()) {
                         self.writes.leave_to_repair(peer, keyspace);
@@ -370,20 +392,22 @@ impl Offers {
         self.store.abandon_dot(place, dot);
     }
 
-    /// Withdraws an offer, and says whether another replica has it; `None` if that is unknown.
-    async fn is_stored_elsewhere(&self, call: &CallContext, offer: &Offer) -> Option<bool> {
+    /// Withdraws an offer. Returns `None` if its fate is still unknown.
+    async fn fate_of(&self, call: &CallContext, offer: &Offer) -> Option<Fate> {
         let (dot, row) = (offer.write.dot(), offer.write.row.clone());
         let (attempt, write) = (offer.attempt.clone(), OfferedWrite::Dot(dot.dot, offer.epoch));
         let lookup = self.withdraw(call, Withdrawal { attempt, row, write }, self.env.now()).await;
         let is_withdrawn = lookup.has_no_trace();
         match lookup.into_verdict() {
-            Verdict::Repeated(_) => return Some(true),
-            Verdict::New => return Some(false),
+            Verdict::Repeated(_) => return Some(Fate::Stored),
+            Verdict::New => return Some(Fate::Void),
+            Verdict::Unknown if broken(Mutation::VoidUnansweredOffer) => return Some(Fate::Void),
             Verdict::Unknown if is_withdrawn => {}
             Verdict::Unknown => return None,
         }
         // A witness may have passed the write on before it lost it.
-        rivals::is_held_elsewhere(&self.cluster, &self.rpc, call, dot).await
+        let is_held = rivals::is_held_elsewhere(&self.cluster, &self.rpc, call, dot).await?;
+        Some(if is_held { Fate::Stored } else { Fate::Untraced })
     }
 }
 
