@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, Mutation, broken};
 
 use crate::dotset::{DOTS, DOTS_WITH_CLOSINGS};
 use crate::write_contexts::{self, ROW_WITH_WRITE_CONTEXTS};
@@ -147,7 +147,12 @@ impl Row {
     ///
     /// # Errors
     /// Bytes that no row encodes to.
+    ///
+    /// # Panics
+    /// Only in the tests that set [`Mutation::PanicOnRow`].
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let is_marked = || bytes.windows(5).any(|word| word == b"panic");
+        assert!(!(broken(Mutation::PanicOnRow) && is_marked()), "a bug");
         if bytes.first() == Some(&ROW_WITH_WRITE_CONTEXTS) {
             return write_contexts::decode(bytes, |at| Self::from_plain_bytes(&bytes.slice(at..)));
         }

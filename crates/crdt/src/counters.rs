@@ -33,9 +33,12 @@ impl CounterSet {
     }
 
     /// A single counter, from 1.
+    ///
+    /// # Panics
+    /// The counter is 0.
     #[must_use]
     pub fn single(counter: u64) -> Self {
-        debug_assert!(counter > 0, "counters begin at 1");
+        assert!(counter > 0, "counters begin at 1");
         Self { ranges: SmallVec::inline([(counter, counter)]) }
     }
 
@@ -85,8 +88,11 @@ impl CounterSet {
     }
 
     /// Adds a counter, from 1; whether it was new.
+    ///
+    /// # Panics
+    /// The counter is 0.
     pub fn insert(&mut self, counter: u64) -> bool {
-        debug_assert!(counter > 0, "counters begin at 1");
+        assert!(counter > 0, "counters begin at 1");
         // The steady state: the next write of an actor whose writes all arrived.
         if let [(_, hi)] = self.ranges.as_mut_slice()
             && hi.checked_add(1) == Some(counter)

@@ -56,7 +56,6 @@ mod clock;
 mod closing;
 mod codec;
 mod context;
-mod contradiction;
 mod counters;
 #[doc(hidden)]
 pub mod discards;
@@ -69,6 +68,7 @@ pub mod fingerprint;
 mod fold;
 #[doc(hidden)]
 pub mod fuzzing;
+mod liveness;
 mod packing;
 mod quorums;
 mod renewal;
@@ -86,7 +86,6 @@ mod write_contexts;
 pub use clock::VnodeClock;
 pub use closing::Closing;
 pub use context::Context;
-pub use contradiction::{LiveEntry, RangeDigest};
 pub use counters::CounterSet;
 pub use dot::{Actor, Dot};
 #[doc(hidden)]
@@ -94,6 +93,7 @@ pub use dot_sets::{decode_dot_sets, encode_dot_sets};
 pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
 pub use fold::{Baseline, Fold, FoldedValue};
+pub use liveness::{Dispute, Fate, Heads, LiveEntry, Liveness, RangeDigest, Ruling};
 pub use quorums::Quorums;
 #[doc(hidden)]
 pub use renewal::Renewals;

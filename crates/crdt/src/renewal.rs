@@ -236,6 +236,16 @@ impl<'r> Renewals<'r> {
         self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry)).map(|(dot, _)| *dot)
     }
 
+    /// The entries that decide when a value ends: its renewals that no other overrides and, if it
+    /// is folded, its record and the writes that have replaced it or its parts.
+    pub(crate) fn deciding<'a>(&'a self, value: &'a Entry) -> impl Iterator<Item = Dot> + 'a {
+        let applying = self.all.iter().filter(|(dot, it)| self.applies(*dot, it, value));
+        let all = applying.clone();
+        let is_current = move |dot: &Dot| !all.clone().any(|(_, it)| it.overrides.contains(*dot));
+        let renewals = applying.map(|(dot, _)| *dot).filter(is_current);
+        renewals.chain(self.folds.deciding(self.row, value.dot))
+    }
+
     pub(crate) const fn folds(&self) -> &Records {
         &self.folds
     }

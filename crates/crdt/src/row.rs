@@ -39,7 +39,7 @@ impl Entry {
     }
 
     /// What the last writer has most of: the stamp, and the dot where stamps are equal.
-    fn rank(&self) -> (Hlc, Dot) {
+    pub(crate) fn rank(&self) -> (Hlc, Dot) {
         (self.stamp, self.dot)
     }
 
@@ -176,6 +176,12 @@ impl Row {
     #[must_use]
     pub fn entry(&self, dot: Dot) -> Option<&Entry> {
         self.entries.binary_search_by_key(&dot, |entry| entry.dot).ok().map(|at| &self.entries[at])
+    }
+
+    /// The values that have not expired at `now` by the deadlines and renewals in this row.
+    pub fn live(&self, now: Millis) -> impl Iterator<Item = &Entry> {
+        let renewals = Renewals::of(self);
+        self.entries.iter().filter(move |entry| renewals.shows(entry, now))
     }
 
     /// What a reader at `now` sees: live entries by dot, equal bytes once (rule 11).

@@ -1,20 +1,16 @@
-//! Verification: whether replicas differ against their clocks, and who gets what back.
+//! Verification: whether replicas differ against their clocks, and which entries to restore.
 //!
-//! What a replica lacks and has seen is a deletion to everybody who joins its row. So a row that was
-//! lost must not be joined: it is given back, by the dots that it had. Who is right is decided by
-//! how many have it:
+//! A join takes an entry that a replica has received and lacks for deleted. A lost entry is
+//! therefore not joined, but restored under its own dot, if it wins [its vote](Liveness::disputes).
 //!
-//! * what at least half of the replicas have was lost by the others, and they get it back;
-//! * what fewer have, and the others have seen, is left as it is: it was deleted and came back, or
-//!   was lost by most, and nothing that is stored can tell. An operator can, who writes or deletes
-//!   the key;
-//! * it goes only from a replica that lacks what most others have, and by that has shown that its
-//!   row is an old one.
+//! An entry that loses the vote was deleted and came back, or was lost by most replicas. It is
+//! removed only together with the restoration of a write that replaced it. Otherwise nothing that
+//! is stored can tell, and an operator settles the key with a put or a delete.
 
 use std::sync::Arc;
 
-use meridian_crdt::{Context, Dot, Entry, Row, RowVersion, VnodeClock};
-use meridian_types::{Millis, NodeId};
+use meridian_crdt::{Context, Dispute, Dot, Entry, Liveness, Row, RowVersion, Ruling, VnodeClock};
+use meridian_types::NodeId;
 
 /// What a replica has of a row.
 pub type Held = (NodeId, RowVersion);
@@ -31,13 +27,13 @@ pub enum Verdict {
 }
 
 /// Compares what replicas had with what they have now. The two may be the same: with equal clocks
-/// that is enough. No wall clock of theirs is beyond the cut.
+/// that is enough.
 #[must_use]
-pub fn judge(earlier: &[Held], later: &[Held], cut: Millis) -> Verdict {
+pub fn judge(earlier: &[Held], later: &[Held], liveness: &Liveness) -> Verdict {
     let mut verdict = Verdict::Explained;
     for (node, now) in later {
         for (_, before) in earlier.iter().filter(|(other, _)| other != node) {
-            match now.contradictions(before, cut) {
+            match liveness.contradictions(now, before) {
                 Some(dots) if dots.is_empty() => {}
                 Some(_) => return Verdict::Contradiction,
                 None => verdict = Verdict::Open,
@@ -58,94 +54,96 @@ pub struct PutBack {
     pub clock: Arc<VnodeClock>,
 }
 
-/// What is to be put back of a row that is a contradiction, by what all have of it that can be
-/// asked, of so many replicas in all.
+/// The replicas that vote on the entries of a row.
+pub struct Voters<'a> {
+    /// The versions of those that have answered.
+    pub held: &'a [Held],
+    /// How many there are. One that has not answered counts against an entry.
+    pub replicas: usize,
+    /// The replica that leads the verification.
+    pub leader: NodeId,
+    /// Whether the leader may have copied its lack of a dot from another replica.
+    pub is_copied: &'a dyn Fn(Dot) -> bool,
+}
+
+impl Voters<'_> {
+    /// The leader abstains on a lack that it may have copied, unless it has a write that the entry's
+    /// holders lack.
+    fn on(&self, entry: &Entry) -> usize {
+        let own = self.held.iter().find(|(node, _)| *node == self.leader);
+        let abstains = own.is_some_and(|(_, own)| {
+            let has_all_of_own = |(_, holder): &Held| {
+                let has = |dot| holder.row.entry(dot).is_some();
+                has(entry.dot) && own.row.entries().iter().all(|other| has(other.dot))
+            };
+            own.has_dropped(entry.dot)
+                && (self.is_copied)(entry.dot)
+                && self.held.iter().any(has_all_of_own)
+        });
+        self.replicas.saturating_sub(usize::from(abstains))
+    }
+
+    /// Of the live values that replicas store differently under one dot, the version that most have,
+    /// if that is at least half of them.
+    fn corrections(&self, liveness: &Liveness) -> Vec<Entry> {
+        let rows = || self.held.iter().map(|(_, version)| &version.row);
+        let holders =
+            |entry: &Entry| rows().filter(|it| it.entry(entry.dot) == Some(entry)).count();
+        let mut right: Vec<Entry> = Vec::new();
+        for entry in rows().flat_map(|row| liveness.live(row)) {
+            let rivals = rows().filter_map(|row| row.entry(entry.dot)).filter(|it| *it != entry);
+            let count = holders(entry);
+            let is_most = rivals.map(holders).max().is_some_and(|rivals| rivals < count);
+            if is_most && 2 * count >= self.replicas && !right.contains(entry) {
+                right.push(entry.clone());
+            }
+        }
+        right
+    }
+}
+
+/// What to restore of a row that is a contradiction.
 #[must_use]
-pub fn put_back(held: &[Held], replicas: usize, cut: Millis) -> Vec<PutBack> {
-    restore(held, &wanted(held, |_| replicas, cut), cut)
-}
-
-/// As [`put_back`], where `node` may have copied its lack of some dots from another replica. It has
-/// no vote on those entries, unless it has a write that their holders lack.
-#[must_use]
-pub fn put_back_with_abstention(
-    held: &[Held],
-    replicas: usize,
-    cut: Millis,
-    (node, is_copied): (NodeId, impl Fn(Dot) -> bool),
-) -> Vec<PutBack> {
-    let own = held.iter().find(|(other, _)| *other == node).map(|(_, version)| version);
-    let abstains = |entry: &Entry, own: &RowVersion| {
-        let has_all_of_own = |(_, holder): &Held| {
-            let has = |dot| holder.row.entry(dot).is_some();
-            has(entry.dot) && own.row.entries().iter().all(|other| has(other.dot))
-        };
-        own.has_dropped(entry.dot) && is_copied(entry.dot) && held.iter().any(has_all_of_own)
-    };
-    let voters = |entry: &Entry| {
-        replicas.saturating_sub(usize::from(own.is_some_and(|own| abstains(entry, own))))
-    };
-    restore(held, &wanted(held, voters, cut), cut)
-}
-
-fn restore(held: &[Held], wanted: &[Entry], cut: Millis) -> Vec<PutBack> {
-    held.iter().filter_map(|(node, version)| missing(*node, version, held, wanted, cut)).collect()
-}
-
-/// The live entries that at least half of the voters have. Of two that have the same dot the one
-/// that more have; neither, where these are as many.
-fn wanted(held: &[Held], voters: impl Fn(&Entry) -> usize, cut: Millis) -> Vec<Entry> {
-    let holders = |entry: &Entry| {
-        held.iter().filter(|(_, it)| it.row.entry(entry.dot) == Some(entry)).count()
-    };
-    let mut wanted: Vec<Entry> = Vec::new();
-    for entry in held.iter().flat_map(|(_, version)| version.row.live(cut)) {
-        let rivals = held.iter().filter_map(|(_, version)| version.row.entry(entry.dot));
-        let mut rivals = rivals.filter(|other| *other != entry);
-        let count = holders(entry);
-        let is_most = 2 * count >= voters(entry) && rivals.all(|other| holders(other) < count);
-        if is_most && !wanted.contains(entry) {
-            wanted.push(entry.clone());
+pub fn put_back(voters: &Voters<'_>, liveness: &Liveness) -> Vec<PutBack> {
+    let versions = Vec::from_iter(voters.held.iter().map(|(_, version)| version));
+    let (mut wanted, mut outvoted) = (voters.corrections(liveness), Vec::new());
+    for Dispute { entry, ruling } in liveness.disputes(&versions, |entry| voters.on(entry)) {
+        match ruling {
+            // The damaged replica rules out a delete itself, by the donor's clock.
+            Ruling::Lost | Ruling::Unproven => wanted.push(entry),
+            Ruling::Outvoted => outvoted.push(entry),
         }
     }
-    wanted
-}
-
-/// What one replica lacks of what is wanted, as somebody has it who lacks nothing of that.
-fn missing(
-    node: NodeId,
-    version: &RowVersion,
-    held: &[Held],
-    wanted: &[Entry],
-    cut: Millis,
-) -> Option<PutBack> {
-    let lacks = |entry: &&Entry| {
-        version.clock.contains(entry.dot) && version.row.entry(entry.dot) != Some(*entry)
+    let for_replica = |(node, version): &Held| {
+        let lacks = |entry: &&Entry| {
+            version.clock.contains(entry.dot) && version.row.entry(entry.dot) != Some(*entry)
+        };
+        let missing = Vec::from_iter(wanted.iter().filter(lacks));
+        let has_all = |it: &&RowVersion| missing.iter().all(|e| it.row.entry(e.dot) == Some(*e));
+        let donor = versions.iter().copied().find(has_all).filter(|_| !missing.is_empty())?;
+        let is_old = |old: &&Entry| {
+            version.row.entry(old.dot).is_some()
+                && missing.iter().any(|write| liveness.may_have_ended(donor, write, old))
+        };
+        let gone: Context = outvoted.iter().filter(is_old).map(|entry| entry.dot).collect();
+        let mut whole = Row::new(missing.iter().copied().cloned(), gone);
+        whole.copy_write_contexts(&donor.row);
+        Some(PutBack { node: *node, whole, clock: donor.clock.clone() })
     };
-    let missing: Vec<Entry> = wanted.iter().filter(lacks).cloned().collect();
-    if missing.is_empty() {
-        return None;
-    }
-    let has_all =
-        |(_, other): &&Held| missing.iter().all(|entry| other.row.entry(entry.dot) == Some(entry));
-    let (_, donor) = held.iter().find(has_all)?;
-    let is_old = |entry: &&Entry| {
-        let is_wanted = wanted.iter().any(|other| other.dot == entry.dot);
-        !is_wanted && donor.row.entry(entry.dot).is_none() && donor.clock.contains(entry.dot)
-    };
-    let gone: Context = version.row.live(cut).filter(is_old).map(|entry| entry.dot).collect();
-    Some(PutBack { node, whole: Row::new(missing, gone), clock: donor.clock.clone() })
+    voters.held.iter().filter_map(for_replica).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use meridian_crdt::{Actor, Dot};
-    use meridian_types::{Hlc, Incarnation};
+    use meridian_crdt::{Actor, ConflictPolicy, Dot};
+    use meridian_types::{Hlc, Incarnation, Millis};
 
     use super::*;
 
-    const CUT: Millis = Millis(0);
+    fn rules() -> Liveness {
+        Liveness::of(ConflictPolicy::Siblings, b"key", Millis(0))
+    }
 
     fn entry(counter: u64, value: &'static str) -> Entry {
         let dot = Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(7) }, counter);
@@ -171,14 +169,15 @@ mod tests {
             let gone = back.whole.context().dots().len();
             (back.node.0, back.whole.entries().to_vec(), gone)
         };
-        put_back(held, replicas, CUT).into_iter().map(back).collect()
+        let voters = Voters { held, replicas, leader: NodeId(1), is_copied: &|_| false };
+        put_back(&voters, &rules()).into_iter().map(back).collect()
     }
 
     #[test]
     fn what_most_have_the_others_get_back() {
         let a = entry(1, "a");
         let all = held(1, &[&[&a], &[], &[&a]]);
-        assert_eq!(judge(&all, &all, CUT), Verdict::Contradiction);
+        assert_eq!(judge(&all, &all, &rules()), Verdict::Contradiction);
         assert_eq!(backs(&all, 3), [(2, vec![a.clone()], 0)]);
         let two = held(1, &[&[&a], &[]]);
         assert_eq!(backs(&two, 2), [(2, vec![a], 0)], "of two, the one that has it is believed");
@@ -188,7 +187,7 @@ mod tests {
     fn what_few_have_stays_where_it_is() {
         let a = entry(1, "a");
         let all = held(1, &[&[&a], &[], &[]]);
-        assert_eq!(judge(&all, &all, CUT), Verdict::Contradiction);
+        assert_eq!(judge(&all, &all, &rules()), Verdict::Contradiction);
         assert_eq!(backs(&all, 3), []);
         let one_is_away = held(1, &[&[&a], &[]]);
         assert_eq!(backs(&one_is_away, 3), [], "it may be the third that knows of a deletion");
@@ -198,7 +197,9 @@ mod tests {
     fn a_replica_that_copied_a_gap_has_no_vote_on_it() {
         let (old, new) = (entry(1, "old"), entry(2, "new"));
         let restored = |all: &[Held], is_copied: bool| {
-            let backs = put_back_with_abstention(all, 3, CUT, (NodeId(3), |_| is_copied));
+            let is_copied = &|_| is_copied;
+            let voters = Voters { held: all, replicas: 3, leader: NodeId(3), is_copied };
+            let backs = put_back(&voters, &rules());
             let back = |back: PutBack| (back.node.0, back.whole.entries().to_vec());
             backs.into_iter().map(back).collect::<Vec<_>>()
         };
@@ -217,10 +218,19 @@ mod tests {
     }
 
     #[test]
+    fn of_two_replicas_the_one_with_the_later_write_is_right() {
+        let (old, new) = (entry(1, "old"), entry(2, "new"));
+        let tombstone = Entry { value: None, ..entry(2, "") };
+        for later in [new, tombstone] {
+            assert_eq!(backs(&held(2, &[&[&later], &[&old]]), 2), [(2, vec![later], 1)]);
+        }
+    }
+
+    #[test]
     fn of_two_values_under_one_dot_the_more_frequent_is_right() {
         let (right, wrong) = (entry(1, "right"), entry(1, "wrong"));
         let all = held(1, &[&[&right], &[&wrong], &[&right]]);
-        assert_eq!(judge(&all, &all, CUT), Verdict::Contradiction);
+        assert_eq!(judge(&all, &all, &rules()), Verdict::Contradiction);
         assert_eq!(backs(&all, 3), [(2, vec![right.clone()], 0)]);
         assert_eq!(backs(&held(1, &[&[&right], &[&wrong]]), 2), [], "nobody can tell");
     }
@@ -231,8 +241,8 @@ mod tests {
         let before = held(1, &[&[&old]]);
         let mut all = held(2, &[&[], &[&new]]);
         all[0] = before[0].clone();
-        assert_eq!(judge(&all, &all, CUT), Verdict::Open, "2 may have replaced 1");
+        assert_eq!(judge(&all, &all, &rules()), Verdict::Open, "2 may have replaced 1");
         let later = held(2, &[&[&new], &[&new]]);
-        assert_eq!(judge(&all, &later, CUT), Verdict::Explained);
+        assert_eq!(judge(&all, &later, &rules()), Verdict::Explained);
     }
 }

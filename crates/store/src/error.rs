@@ -151,6 +151,12 @@ pub enum StoreError {
     /// A stored row cannot be read. It is there, and must never be taken for a missing one.
     #[error(transparent)]
     Corrupt(Box<CorruptRow>),
+    /// Work on a stored row has panicked. The row is unchanged, and the log names it.
+    #[error("a row of table {table} is set aside after a panic; the node's log names it")]
+    SetAside {
+        /// The row's table.
+        table: TableName,
+    },
     /// A record of the store's own (clock, identity, catalog) cannot be read. Nothing was changed.
     #[error("the stored {record} is corrupt: {cause}")]
     CorruptRecord {

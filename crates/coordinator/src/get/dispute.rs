@@ -6,13 +6,10 @@
 //! is damaged. The read then asks all other replicas and lets them vote.
 //!
 //! A vote alone never keeps a value. A holder must also have received every write of a replica that
-//! lacks the value ([`RowVersion::contradictions`]), so that no delete can be outstanding. Holders
-//! are reread until their clocks prove this or the value is gone.
+//! lacks the value ([`Ruling::Lost`]), so that no delete can be outstanding. Holders are reread
+//! until their clocks prove this or the value is gone.
 
-use std::cell::LazyCell;
-
-use meridian_crdt::typed::TOMBSTONE_EXPIRY;
-use meridian_crdt::{ConflictPolicy, Coverage, Entry, Row, RowVersion};
+use meridian_crdt::{Dispute, Entry, Liveness, Row, RowVersion, Ruling};
 use meridian_types::{Millis, NodeId};
 use smallvec::SmallVec;
 
@@ -27,85 +24,37 @@ const FIRST_PAUSE_MS: u64 = 10;
 
 type Versions = [(NodeId, RowVersion)];
 
-/// A live entry that a join would drop although no version has a write that may have replaced it.
-#[derive(Clone, Debug)]
-pub(super) struct Dispute {
-    entry: Entry,
-    holders: SmallVec<NodeId, 2>,
-    verdict: Verdict,
+/// The disputed entries. A replica that has not received an entry has no vote on it.
+pub(super) fn disputes(liveness: &Liveness, versions: &Versions) -> Vec<Dispute> {
+    let versions = SmallVec::<_, 3>::from_iter(versions.iter().map(|(_, version)| version));
+    liveness.disputes(&versions, |entry| {
+        let votes = |it: &&&RowVersion| holds(it, entry) || it.has_dropped(entry.dot);
+        versions.iter().filter(votes).count()
+    })
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// The replicas without the entry lost it.
-    Lost,
-    /// The entry wins the vote, but its holders may have missed a delete.
-    Unproven,
-    /// The entry loses the vote.
-    Outvoted,
+fn holds(version: &RowVersion, entry: &Entry) -> bool {
+    version.row.entry(entry.dot) == Some(entry)
 }
 
-/// The disputed entries among those that are live at `cut`.
-pub(super) fn disputes(policy: ConflictPolicy, versions: &Versions, cut: Millis) -> Vec<Dispute> {
-    // Only its head row tells whether a typed entry has expired, and the reader applies that.
-    let cut = if policy == ConflictPolicy::Typed { TOMBSTONE_EXPIRY } else { cut };
-    let mut found: Vec<Dispute> = Vec::new();
-    for (_, holder) in versions {
-        let seen = Coverage { clock: Some(&holder.clock), context: holder.row.context() };
-        let unseen = LazyCell::new(|| {
-            Vec::from_iter(versions.iter().map(|(_, it)| it.row.unseen_by(&seen)))
-        });
-        for entry in holder.row.live(cut) {
-            let mut lackers =
-                (0..versions.len()).filter(|at| versions[*at].1.has_dropped(entry.dot)).peekable();
-            if lackers.peek().is_some()
-                && !lackers.any(|at| unseen[at].may_have_replaced(policy, entry, &seen))
-                && found.iter().all(|dispute| dispute.entry.dot != entry.dot)
-            {
-                found.push(vote(entry, versions, cut));
-            }
-        }
-    }
-    found
+/// The replicas that hold an entry which wins its vote, but may have been deleted.
+pub(super) fn unproven_holders<'a>(
+    disputes: &'a [Dispute],
+    versions: &'a Versions,
+) -> impl Iterator<Item = NodeId> + Clone {
+    let unproven = disputes.iter().filter(|dispute| dispute.ruling == Ruling::Unproven);
+    unproven.flat_map(move |dispute| {
+        versions.iter().filter(move |(_, it)| holds(it, &dispute.entry)).map(|(node, _)| *node)
+    })
 }
 
-/// The versions that have received an entry and no longer store it.
-fn lackers<'a>(versions: &'a Versions, entry: &Entry) -> impl Iterator<Item = &'a RowVersion> {
-    versions.iter().map(|(_, version)| version).filter(|version| version.has_dropped(entry.dot))
-}
-
-/// The majority wins. A tie goes to the holders unless they lack a later entry of the others, which
-/// shows that their row is an old one.
-fn vote(entry: &Entry, versions: &Versions, cut: Millis) -> Dispute {
-    let holders = || versions.iter().filter(|(_, version)| version.row.entry(entry.dot).is_some());
-    let is_outdated = lackers(versions, entry).any(|lacker| {
-        lacker.row.entries().iter().any(|later| {
-            later.stamp > entry.stamp
-                && !lacker.row.was_written_without(later.dot, entry.dot)
-                && holders().all(|(_, it)| it.row.entry(later.dot).is_none())
-        })
-    });
-    let wins = holders().count() >= lackers(versions, entry).count() + usize::from(is_outdated);
-    let is_proven = holders().any(|(_, holder)| {
-        lackers(versions, entry)
-            .filter_map(|lacker| holder.contradictions(lacker, cut))
-            .any(|dots| dots.contains(&entry.dot))
-    });
-    let verdict = match (wins, is_proven) {
-        (true, true) => Verdict::Lost,
-        (true, false) => Verdict::Unproven,
-        (false, _) => Verdict::Outvoted,
-    };
-    Dispute { entry: entry.clone(), holders: holders().map(|(node, _)| *node).collect(), verdict }
-}
-
-/// Edits the versions to agree with the verdicts. The join then gives the voted answer, and no
+/// Edits the versions to agree with the rulings. The join then gives the voted answer, and no
 /// replica is repaired on account of a disputed entry: changing those is left to verification.
 pub(super) fn settle(disputes: &[Dispute], versions: &mut Versions) {
-    for Dispute { entry, verdict, .. } in disputes {
+    for Dispute { entry, ruling } in disputes {
         for (_, version) in &mut *versions {
-            let is_restored = *verdict == Verdict::Lost && version.has_dropped(entry.dot);
-            let stays = |own: &&Entry| *verdict == Verdict::Lost || own.dot != entry.dot;
+            let is_restored = *ruling == Ruling::Lost && version.has_dropped(entry.dot);
+            let stays = |own: &&Entry| *ruling == Ruling::Lost || own.dot != entry.dot;
             let entries = version.row.entries().iter().filter(stays);
             let entries = entries.chain(is_restored.then_some(entry)).cloned();
             let mut settled = Row::new(entries, version.row.context().clone());
@@ -147,17 +96,15 @@ impl Inquiry {
         }
     }
 
-    /// Rereads the holders of unproven entries when that is due. Returns whether the verdicts are
+    /// Rereads the [`unproven_holders`] when that is due. Returns whether the rulings are
     /// final.
     pub(super) fn advance(
         &mut self,
-        disputes: &[Dispute],
+        holders: impl Iterator<Item = NodeId> + Clone,
         readers: &ReadSet,
         now: Millis,
         asks: &mut Asks,
     ) -> bool {
-        let unproven = disputes.iter().filter(|dispute| dispute.verdict == Verdict::Unproven);
-        let holders = unproven.flat_map(|dispute| dispute.holders.iter().copied());
         self.unproven = holders.clone().next();
         if self.unproven.is_none() {
             self.wakeup = Some(self.votes_until);

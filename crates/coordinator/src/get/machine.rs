@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Context, Row, RowVersion, VnodeClock};
+use meridian_crdt::{Context, Liveness, Row, RowVersion, VnodeClock};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, Mutation, NodeId, broken};
 use smallvec::SmallVec;
 
 use super::complete::Completion;
-use super::dispute::{Inquiry, disputes, settle};
+use super::dispute::{Inquiry, disputes, settle, unproven_holders};
 use super::read_repair::Repair;
 use super::reconcile::{reader_context, reconcile};
 use super::{GetAction, GetActions, GetDone, GetEvent, GetOptions};
@@ -37,8 +37,8 @@ pub struct GetMachine {
     refusals: Refusals,
     /// What the reader's session has seen of the vnode: the answer must cover it.
     seen: Option<Arc<Context>>,
-    /// Values that expire up to this time are never disputed.
-    wall: Millis,
+    /// Tells which of the row's entries a replica may have collected.
+    liveness: Liveness,
     /// The extra reads that a dispute needs while joining.
     inquiry: Option<Box<Inquiry>>,
     suspects_loss: bool,
@@ -87,7 +87,7 @@ impl GetMachine {
             digests: SmallVec::new(),
             refusals: Refusals::default(),
             seen,
-            wall: Millis(u64::MAX),
+            liveness: Liveness::of(options.policy, b"", Millis(u64::MAX)),
             inquiry: None,
             suspects_loss: false,
             digest: Row::digest,
@@ -95,10 +95,10 @@ impl GetMachine {
         }
     }
 
-    /// Sets the wall-clock time of the read. Without it, a replica that lacks a value with an
-    /// expiry is taken to have collected it.
-    pub fn set_wall_clock(&mut self, wall: Millis) {
-        self.wall = wall;
+    /// Names the row and the wall-clock time of the read. Without them, a replica that lacks a
+    /// value with an expiry is taken to have collected it.
+    pub fn set_row(&mut self, name: &[u8], wall: Millis) {
+        self.liveness = Liveness::of(self.options.policy, name, wall);
     }
 
     /// Says that the replicas are asked for outlines. Call it before the first step.
@@ -415,13 +415,14 @@ impl GetMachine {
     /// Keeps a replica's loss from being joined as a delete. Returns whether the versions are ready
     /// to be joined.
     fn settle_disputes(&mut self, now: Millis, out: &mut GetActions) -> bool {
-        let disputes = disputes(self.options.policy, &self.versions, self.wall);
+        let disputes = disputes(&self.liveness, &self.versions);
         self.suspects_loss = !disputes.is_empty();
         if self.suspects_loss {
             let (mut asks, deadline) = (Asks::new(), self.options.deadline);
             let start = || Box::new(Inquiry::start(&mut self.readers, now, deadline, &mut asks));
             let inquiry = self.inquiry.get_or_insert_with(start);
-            let is_decided = inquiry.advance(&disputes, &self.readers, now, &mut asks);
+            let holders = unproven_holders(&disputes, &self.versions);
+            let is_decided = inquiry.advance(holders, &self.readers, now, &mut asks);
             push_reads(&asks, false, out);
             if !is_decided {
                 return false;
@@ -468,7 +469,7 @@ impl GetMachine {
             Completion::start(&self.versions, &self.readers, now, out);
             return self.end(out);
         }
-        self.suspects_loss = !disputes(self.options.policy, &self.versions, self.wall).is_empty();
+        self.suspects_loss = !disputes(&self.liveness, &self.versions).is_empty();
         if self.versions.len() > 1 && !self.suspects_loss {
             let joined =
                 reconcile(self.options.policy, self.versions.iter().map(|(_, version)| version));

@@ -79,7 +79,7 @@ impl Row {
     /// of its additions. Without them the row would not be [news](Self::is_news_to) to it.
     #[must_use]
     pub fn additions_for(&self, puller: &VnodeClock) -> Option<Self> {
-        debug_assert!(self.lists_all_unseen(puller.dots()), "the summary hides news");
+        assert!(self.lists_all_unseen(puller.dots()), "the summary hides news");
         let missing = Vec::from_iter(self.entries().iter().filter(|it| !puller.contains(it.dot)));
         let is_part = self.summary.is_some() || missing.len() < self.entries().len();
         (is_part && self.context().is_empty() && missing.iter().all(|it| self.is_addition(it)))

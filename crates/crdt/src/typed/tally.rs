@@ -74,7 +74,7 @@ fn digest(subkey: &Subkey, row: &Row) -> Result<Option<u128>, DecodeError> {
     let mut fields = [0; 32];
     fields[..16].copy_from_slice(&xxh3_128(&subkey.to_bytes()).to_be_bytes());
     // Markers leave replicas at different times.
-    let live = row.live_digest(Millis(0)).unwrap_or_default();
+    let live = row.live(Millis(0)).fold(0, |digest, entry| entry.digest_after(digest));
     fields[16..].copy_from_slice(&live.to_be_bytes());
     Ok(Some(xxh3_128(&fields)))
 }

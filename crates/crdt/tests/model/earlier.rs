@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use meridian_crdt::{Row, RowVersion, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Liveness, Row, RowVersion, VnodeClock};
 use meridian_types::Millis;
 
 /// Steps after which what a replica had is looked at anew. Each has its own turn, so that all
@@ -35,12 +35,17 @@ impl fmt::Display for Contradiction {
     }
 }
 
+/// The rules of a siblings table whose values never expire.
+pub(crate) fn lasting() -> Liveness {
+    Liveness::of(ConflictPolicy::Siblings, b"", Millis(0))
+}
+
 impl Earlier {
-    /// Compares everybody with what the others had, then and now. No wall clock is beyond `cut`.
+    /// Compares everybody with what the others had, then and now.
     pub(crate) fn check<'a>(
         &mut self,
         sound: impl Iterator<Item = Sound<'a>>,
-        cut: Millis,
+        liveness: &Liveness,
     ) -> Result<(), Contradiction> {
         let now: BTreeMap<usize, Vec<RowVersion>> = sound
             .map(|(index, clock, rows)| {
@@ -52,7 +57,7 @@ impl Earlier {
         for (&later, rows) in &now {
             for (&earlier, before) in self.versions.iter().chain(&now) {
                 for (key, (row, before)) in rows.iter().zip(before).enumerate() {
-                    if row.contradictions(before, cut).is_some_and(|dots| !dots.is_empty()) {
+                    if liveness.contradictions(row, before).is_some_and(|dots| !dots.is_empty()) {
                         return Err(Contradiction { earlier, later, key });
                     }
                 }

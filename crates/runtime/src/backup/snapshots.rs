@@ -12,10 +12,7 @@ use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::ReadPlan;
 use meridian_coordinator::get::reconcile;
-use meridian_crdt::typed::TOMBSTONE_EXPIRY;
-use meridian_crdt::{
-    ConflictPolicy, Coverage, DecodeError, Dot, DotSet, Row, RowVersion, VnodeClock,
-};
+use meridian_crdt::{ConflictPolicy, DecodeError, DotSet, Liveness, Row, RowVersion, VnodeClock};
 use meridian_service::RequestError;
 use meridian_service::pool::Holder;
 use meridian_store::VnodeView;
@@ -278,7 +275,10 @@ impl<'a> KeyReader<'a> {
                 continue;
             }
             let row = reconcile(ConflictPolicy::Typed, &versions).row;
-            let dots = disputed(&row, &versions);
+            // A damaged replica may have lost these entries, which the vote of an ordinary read decides.
+            let liveness = Liveness::of_subkey(&subkey, self.range.exporter.env.wall());
+            let disputes = liveness.disputes(&Vec::from_iter(&versions), |_| versions.len());
+            let dots = Vec::from_iter(disputes.iter().map(|dispute| dispute.entry.dot));
             if !dots.is_empty() {
                 let name = RowName::join(&self.all.key, &subkey);
                 votes
@@ -316,20 +316,4 @@ fn versions(
         }
     }
     Ok(all)
-}
-
-/// The values that the join has dropped without a write that replaces them. A damaged replica may
-/// have lost them, which the vote of an ordinary read decides.
-fn disputed(joined: &Row, versions: &[RowVersion]) -> Vec<Dot> {
-    let mut dots = Vec::new();
-    for holder in versions {
-        let seen = Coverage { clock: Some(&holder.clock), context: holder.row.context() };
-        for entry in holder.row.live(TOMBSTONE_EXPIRY).filter(|it| joined.entry(it.dot).is_none()) {
-            let mut lackers = versions.iter().filter(|it| it.has_dropped(entry.dot));
-            if !lackers.any(|it| it.row.may_have_replaced(ConflictPolicy::Typed, entry, &seen)) {
-                dots.push(entry.dot);
-            }
-        }
-    }
-    dots
 }

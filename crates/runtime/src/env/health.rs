@@ -29,6 +29,8 @@ impl StorageFailure for StoreError {
             | Self::BehindPull { .. }
             | Self::Fenced { .. }
             | Self::Void { .. } => return,
+            // Every replica has that row, and failing them all would stop the cluster.
+            Self::SetAside { .. } => return,
             // A job can outlast its store in a shutdown or a vnode split.
             Self::Closed if health.env.is_stopping() => return,
             _ => tracing::error!(error = %self, "storage error"),

@@ -5,8 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use futures::future::BoxFuture;
 use meridian_runtime::{Host, TokioHost, Transport};
 use meridian_service::{Audience, Publication, Severity};
-use meridian_types::Millis;
+use meridian_types::{Millis, Mutation};
+use meridian_wire::operations::CreateIndexRequest;
 
+use super::folding::{collecting, entries, list, tags_with};
 use super::*;
 
 /// The production host, with a bug in a method that only one background task calls.
@@ -100,4 +102,55 @@ fn a_panic_that_a_client_causes_only_degrades_a_node() {
     assert_eq!(severity_of(node, "task `peer message` panicked"), Some(Severity::Warning));
     assert_eq!(node.poisoned(), None);
     cluster.put(1, "key", "value", ConsistencyLevel::All);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_row_that_makes_background_work_panic_is_set_aside() {
+    let mut cluster = collecting();
+    cluster.verification.every = Duration::from_secs(200);
+    cluster.stop(NodeId(1));
+    cluster.start(NodeId(1), 2);
+    cluster.world.pass(5_000);
+    let expiry = Expiry::At(cluster.world.wall().plus(10_000));
+    // Both keys are in one vnode. Two writes leave operands for compaction to merge.
+    for (key, value) in [("{k}bad", "panic"), ("{k}bad", "more"), ("{k}good", "value")] {
+        let Request::Put(mut put) = put(key, value, ConsistencyLevel::All) else { unreachable!() };
+        put.item.expiry = expiry;
+        cluster.world.run(cluster.call(1, Request::Put(put))).unwrap();
+    }
+    let tags = tags_with(&cluster, &[("history", "0")]);
+    (0..20).for_each(|n| tags.put(1, &list(n..n + 1), None));
+    tags.put(1, r#"["panic"]"#, None);
+    (1..=3).for_each(|node| _ = tags.get_from(node).unwrap());
+    let mut index = CreateIndexRequest::default();
+    (index.table, index.name, index.field) = (cities().to_string(), "i".into(), "n".into());
+
+    meridian_types::leave_out(Some(Mutation::PanicOnRow));
+    versions::admin(&cluster, &index).unwrap();
+    for node in cluster.nodes.values() {
+        node.store().compact(node.store().catalog().table(&cities()).unwrap().id).unwrap();
+    }
+    for _ in 0..12 {
+        // This world has no periodic sync, and only durable reports count.
+        cluster.put(1, "{k}other", "value", ConsistencyLevel::All);
+        cluster.world.pass(60_000);
+    }
+    assert_eq!(cluster.stored("{k}good"), [0; 0], "the other rows are still collected");
+    for node in cluster.nodes.values() {
+        assert_eq!(node.poisoned(), None);
+        assert!(node.findings().iter().all(|it| it.severity != Severity::Failure));
+        for table in ["geo.cities", "geo.tags"] {
+            let what = format!("1 row of {table} is set aside after a panic");
+            assert_eq!(severity_of(node, &what), Some(Severity::Warning), "{:?}", node.findings());
+        }
+    }
+
+    meridian_types::leave_out(None);
+    assert_eq!(cluster.entries("{k}bad"), [2; 3], "nothing of it was removed");
+    assert_eq!(entries(&tags, 1), 21);
+    tags.put(1, "[]", tags.get_from(1).unwrap().context);
+    cluster.world.pass(5_000);
+    let what = "1 row of geo.tags is set aside after a panic";
+    assert_eq!(severity_of(&cluster.nodes[&NodeId(1)], what), None, "the row has changed");
 }

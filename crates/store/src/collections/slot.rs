@@ -281,8 +281,8 @@ impl SlotTransaction<'_> {
     ) -> Result<(), StoreError> {
         let (stored, now) =
             (key.stored(subkey), self.now.max(self.store.minter.hlc().last().millis()));
-        let cut = self.table.live_cut((&stored, row), now, || self.snapshot().clone())?;
-        live.extend(LiveEntry::of(&self.row_key(key, subkey)?.key, row, cut));
+        let liveness = self.table.liveness(&stored, [row], now, || self.snapshot().clone())?;
+        live.extend(LiveEntry::of(&self.row_key(key, subkey)?.key, row, &liveness));
         Ok(())
     }
 

@@ -211,6 +211,15 @@ impl Scope<'_> {
         self.table.vnodes.lock(self.part.vnode).leave_unread(self.part.now);
     }
 
+    /// Leaves a row that is set aside. A clear may mask it, so the pass no longer proves that such
+    /// rows are purged.
+    fn skip(self, done: &mut Reclaimed) {
+        done.collected.left += 1;
+        if self.table.is_typed() {
+            self.table.vnodes.lock(self.part.vnode).gc.continue_pass(&DotSet::default());
+        }
+    }
+
     fn rows_left(self, done: &Reclaimed) -> usize {
         self.part.rows.saturating_sub(usize::try_from(done.visited).unwrap_or(usize::MAX))
     }
@@ -254,7 +263,12 @@ impl Scope<'_> {
         let (mut rows, mut paused) = (RowsOf::new(self.table, entries, &moment.snapshot), None);
         for due in entries {
             let walked = from.walked.as_ref().filter(|_| from.entry == due.key);
-            paused = visit.entry((due, rows.take(due)?), walked, done)?;
+            let row = rows.take(due)?;
+            let work = || row.map(|row| visit.entry((due, row), walked, done)).transpose();
+            match self.table.set_aside.or_skip(&due.stored, work)?.flatten() {
+                Some(position) => paused = position,
+                None => self.skip(done),
+            }
             if paused.is_some() || visit.removal.is_void() {
                 break;
             }
@@ -314,8 +328,10 @@ impl<K: Fn(Dot) -> bool> Visit<'_, K> {
         for found in table.tree.scan(range, &self.moment.snapshot) {
             let (stored, value) = found.map_err(|cause| table.failed(next, cause))?;
             *next = successor(&stored);
-            let row = table.decode(&stored, Some(value))?;
-            let verdict = self.judge(stored, row, done)?;
+            let judge = || self.judge(stored.clone(), table.decode(&stored, Some(value))?, done);
+            // The head that masks a row which is set aside must be swept again.
+            let verdict = table.set_aside.or_skip(&stored, judge)?;
+            let verdict = verdict.ok_or_else(|| table.set_aside.error())?;
             self.removal.stage(Verdict { is_unswept: !is_last, ..verdict }, done)?;
             if self.scope.rows_left(done) == 0 || self.removal.is_void() {
                 return Ok(false);

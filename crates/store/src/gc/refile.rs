@@ -82,20 +82,30 @@ impl<'a> RowsOf<'a> {
         Self { table, snapshot, unread: entries, read: Vec::new().into_iter(), together: 4 }
     }
 
-    /// The row of `due`, which must be the next entry.
-    pub(super) fn take(&mut self, due: &Due) -> Result<Row, StoreError> {
+    /// The row of `due`, which must be the next entry; `None` if it is set aside.
+    pub(super) fn take(&mut self, due: &Due) -> Result<Option<Row>, StoreError> {
+        let (table, value) = (self.table, self.next_value(due));
+        table.set_aside.or_skip(&due.stored, || table.decode(&due.stored, value?))
+    }
+
+    fn next_value(&mut self, due: &Due) -> Result<Option<Bytes>, StoreError> {
         if self.read.as_slice().is_empty() {
-            let next;
-            (next, self.unread) = self.unread.split_at(self.together.min(self.unread.len()));
+            let (next, rest) = self.unread.split_at(self.together.min(self.unread.len()));
             let keys = Vec::from_iter(next.iter().map(|due| &due.stored));
             let read = self.table.tree.get_many(&keys, self.snapshot);
+            if read.is_err() && next.len() > 1 {
+                // The error may be that of another row.
+                self.together = 1;
+                return self.next_value(due);
+            }
+            self.unread = rest;
             let read = read.map_err(|cause| self.table.failed(&due.stored, cause))?;
             let largest = read.iter().flatten().map(Bytes::len).max().unwrap_or_default();
             let fitting = BATCH_BYTES / largest.max(1);
             self.together = fitting.clamp(1, READ_TOGETHER.min(4 * self.together));
             self.read = read.into_iter();
         }
-        self.table.decode(&due.stored, self.read.next().flatten())
+        Ok(self.read.next().flatten())
     }
 }
 
@@ -123,7 +133,7 @@ impl Refiler<'_> {
         let mut rows = RowsOf::new(table, entries, &moment.snapshot);
         let (mut read, mut bytes) = (Vec::new(), 0);
         for due in entries {
-            let row = rows.take(due)?;
+            let Some(row) = rows.take(due)? else { continue };
             bytes += value_bytes(&row);
             read.push((due, row));
             if bytes >= BATCH_BYTES {
@@ -146,9 +156,10 @@ impl Refiler<'_> {
             return Ok(());
         }
         for (due, seen) in rows {
-            let row = moment.latest((&vnode, table), &due.stored, seen)?;
-            let within = deadlines(table, &due.stored, &row).into_iter();
-            let within = within.filter(|deadline| due.slot.window().contains(deadline));
+            let latest = || moment.latest((&vnode, table), &due.stored, seen);
+            let all = || Ok(deadlines(table, &due.stored, &*latest()?));
+            let Some(all) = table.set_aside.or_skip(&due.stored, all)? else { continue };
+            let within = all.into_iter().filter(|deadline| due.slot.window().contains(deadline));
             let mut seconds: Slots = within.map(Slot::near).collect();
             seconds.dedup();
             if !seconds.contains(&due.slot) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Subkey, goes_with_row};
-use meridian_crdt::{ConflictPolicy, DotSet, Entry, Renewals, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, DotSet, Entry, Liveness, Renewals, Row, VnodeClock};
 use meridian_lsm::WriteBatch;
 use meridian_types::Millis;
 
@@ -89,7 +89,7 @@ impl<'a> Removal<'a> {
         Self { scope, moment, staged: BTreeMap::new(), bytes: 0, is_void: false }
     }
 
-    /// Whether the reports have ceased to hold, so that the pass must stop.
+    /// Whether the pass must stop: the reports have ceased to hold, or a row has been set aside.
     pub(super) const fn is_void(&self) -> bool {
         self.is_void
     }
@@ -127,8 +127,18 @@ impl<'a> Removal<'a> {
         }
         let mut settled = Vec::with_capacity(staged.len());
         for verdict in staged.values() {
-            let before = self.moment.latest((&vnode, table), &verdict.stored, &verdict.row)?;
-            settled.push((verdict, self.settle(verdict, &before, vnode.clock())?));
+            let outcome = table.set_aside.contain(&verdict.stored, || {
+                let before = self.moment.latest((&vnode, table), &verdict.stored, &verdict.row)?;
+                self.settle(verdict, &before, vnode.clock())
+            });
+            match outcome {
+                // The next pass skips this row, and so stores the others.
+                Err(StoreError::SetAside { .. }) => {
+                    self.is_void = true;
+                    return Ok(());
+                }
+                outcome => settled.push((verdict, outcome?)),
+            }
         }
         let mut batch = self.index_batch(&mut vnode, &settled)?;
         let dead = settled.iter().map(|(verdict, it)| (&verdict.stored[..], &it.dead));
@@ -310,6 +320,10 @@ impl<'a> Removal<'a> {
         let (dead, kept): (Vec<&Entry>, Vec<&Entry>) =
             before.entries().iter().partition(|entry| !stays && is_dead(entry));
         let dead: DotSet = dead.iter().map(|entry| entry.dot).collect();
+        if !table.is_typed() && !dead.is_empty() {
+            let mut live = Liveness::of(policy, &verdict.stored, judged.closed).live(before);
+            assert!(live.all(|it| !dead.contains(it.dot)), "the collector would drop a live value");
+        }
         let mut after = Row::new(kept.into_iter().cloned(), before.context().clone());
         if policy == ConflictPolicy::Siblings || table.def.options.merge.is_some() {
             after.copy_write_contexts(before);

@@ -258,9 +258,11 @@ impl Tender<'_> {
                 break;
             }
             bytes += key.len() + value.len();
-            let row = table.decode(&key, Some(value))?;
-            let slots = due.slots(table, &key, &row, &Filed::default());
-            found.extend((!slots.is_empty()).then(|| (key.clone(), slots, written(&row))));
+            found.extend(table.set_aside.contain(&key, || {
+                let row = table.decode(&key, Some(value))?;
+                let slots = due.slots(table, &key, &row, &Filed::default());
+                Ok((!slots.is_empty()).then(|| (key.clone(), slots, written(&row))))
+            })?);
             last = key;
         }
         if let Some(vnode) = vnode.filter(|_| !found.is_empty()) {

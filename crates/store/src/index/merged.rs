@@ -83,7 +83,9 @@ impl Indexer<'_> {
         let marks = Vec::from_iter(backlog.lock().marks().iter().take(STEP_ROWS).cloned());
         let (mut bytes, mut stored) = (0, 0);
         for mark in &marks {
-            stored += usize::from(self.merge_row(mark, merge, &mut bytes)?);
+            let (_, key) = self.locate(&mark.slice_ref(index::marked_key(mark)));
+            let work = || self.merge_row(mark, merge, &mut bytes);
+            stored += usize::from(self.table.set_aside.or_skip(&key, work)? == Some(true));
             if bytes >= STEP_BYTES && stored > 0 {
                 return Ok(true);
             }

@@ -58,11 +58,14 @@ impl Indexer<'_> {
         for (rows, found) in (1..).zip(self.table.tree.scan(rest, &snapshot)) {
             let (key, stored) = found.map_err(|cause| self.table.failed(b"", cause))?;
             bytes += stored.len();
-            let row = self.table.decode(&key, Some(stored))?;
-            bytes += self.index.add(spill, IndexedRow::new(&key, row.entries()), &counted)?;
-            if row.entries().len() > 1 {
-                self.index.mark_row(spill, &key)?;
-            }
+            // The build waits for a row that is set aside, because queries would miss it.
+            bytes += self.table.set_aside.contain(&key, || {
+                let row = self.table.decode(&key, Some(stored))?;
+                if row.entries().len() > 1 {
+                    self.index.mark_row(spill, &key)?;
+                }
+                self.index.add(spill, IndexedRow::new(&key, row.entries()), &counted)
+            })?;
             if rows == BUILD_ROWS || bytes >= STEP_BYTES {
                 progress.after = Bytes::copy_from_slice(&key);
                 return Ok(());
@@ -76,7 +79,7 @@ impl Indexer<'_> {
     fn remove_reported(&self) -> Result<bool, StoreError> {
         for _ in 0..CLEANUP_ENTRIES {
             let Some(entry) = self.index.stale.lock().pop_first() else { return Ok(false) };
-            self.remove_if_stale(&entry)?;
+            self.or_skip(&entry, || self.remove_if_stale(&entry))?;
         }
         Ok(true)
     }
@@ -97,11 +100,12 @@ impl Indexer<'_> {
         let (snapshot, mut bytes) = (self.engine.snapshot().uncached(), 0);
         for (entries, found) in (1..).zip(self.index.tree.scan((start, end), &snapshot)) {
             let (entry, digest) = found?;
-            if self.deadline_at((&entry, &digest), &snapshot, &mut bytes)?.is_some() {
+            let deadline = || self.deadline_at((&entry, &digest), &snapshot, &mut bytes);
+            if self.or_skip(&entry, deadline)? != Some(None) {
                 pace.writes = pace.writes.saturating_sub(WRITES_PER_CHECK);
                 pace.checks -= 1;
             } else {
-                self.remove_if_stale(&entry)?;
+                self.or_skip(&entry, || self.remove_if_stale(&entry))?;
             }
             if entries == CLEANUP_ENTRIES || pace.checks == 0 || bytes >= STEP_BYTES {
                 *after = Bytes::copy_from_slice(&entry);
@@ -110,6 +114,16 @@ impl Indexer<'_> {
         }
         (*after, *pace) = (Bytes::new(), Pace { passes: pace.passes - 1, writes: 0, ..*pace });
         Ok(false)
+    }
+
+    /// Runs work on the row of an index entry, unless that row is set aside.
+    fn or_skip<T>(
+        &self,
+        entry: &Bytes,
+        work: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<Option<T>, StoreError> {
+        let (_, stored_key) = self.locate(&IndexRange::key_of(entry).unwrap_or_default());
+        self.table.set_aside.or_skip(&stored_key, work)
     }
 
     /// Reads the row under the vnode lock, because a write may have brought the term back.

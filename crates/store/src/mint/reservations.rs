@@ -118,7 +118,7 @@ impl Reservations {
             return false;
         }
         let is_new = self.book(place.1).held.insert(place);
-        debug_assert!(is_new, "a held dot is never minted again");
+        assert!(is_new, "a held dot is never minted again");
         true
     }
 
@@ -135,7 +135,7 @@ impl Reservations {
         let mut book = self.book(place.1);
         book.names.insert(reservation.kept, place);
         let earlier = book.dots.insert(place, reservation);
-        debug_assert!(earlier.is_none(), "a reserved dot is never minted again");
+        assert!(earlier.is_none(), "a reserved dot is never minted again");
         true
     }
 

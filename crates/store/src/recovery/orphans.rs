@@ -113,7 +113,8 @@ impl Orphans<'_> {
             for stored in table.tree.scan(range, &snapshot) {
                 let (key, value) = stored.map_err(|cause| table.failed(&last, cause))?;
                 let size = key.len() + value.len();
-                if has_orphans(&table.decode(&key, Some(value))?, &clock) {
+                let row = table.set_aside.contain(&key, || table.decode(&key, Some(value)))?;
+                if has_orphans(&row, &clock) {
                     loose.push((id, key.clone()));
                     bytes += size;
                     if loose.len() == REISSUED_ROWS || bytes >= REISSUED_BYTES {
@@ -140,7 +141,7 @@ impl Orphans<'_> {
             let mut last = Bytes::new();
             for stored in table.tree.scan(self.tables.stored_range(vnode), &snapshot) {
                 let (key, value) = stored.map_err(|cause| table.failed(&last, cause))?;
-                let row = table.decode(&key, Some(value))?;
+                let row = table.set_aside.contain(&key, || table.decode(&key, Some(value)))?;
                 let dots = row.entries().iter().map(|entry| entry.dot);
                 dots.filter(|dot| !clock.contains(*dot)).for_each(|dot| _ = loose.insert(dot));
                 last = key;

@@ -1,9 +1,10 @@
 //! Durability, maintenance and failures of the storage engine.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use meridian_lsm::{CacheStats, Commit, LogDriver, RateLimit};
-use meridian_types::{Millis, TableId};
+use meridian_types::{Millis, RowKey, TableId, TableName};
 
 use super::Store;
 use crate::error::StoreError;
@@ -45,6 +46,21 @@ impl Store {
     pub fn must_stop(&self) -> Option<String> {
         let corrupt = || Some(format!("{} is corrupt", self.corrupt_file()?.display()));
         self.owners.engine.must_stop().or_else(corrupt)
+    }
+
+    /// Runs background work on one row, unless the row is set aside. A panic sets it aside, and
+    /// must leave shared state consistent. `None` also if the table is gone.
+    pub fn unless_set_aside<T>(&self, row: &RowKey, work: impl FnOnce() -> T) -> Option<T> {
+        let place = self.owners.tables.locate(row).ok()?;
+        place.table.set_aside.or_skip(&place.key, || Ok(work())).ok()?
+    }
+
+    /// The tables with rows that are set aside after a panic, and the number of those.
+    #[must_use]
+    pub fn rows_set_aside(&self) -> BTreeMap<TableName, usize> {
+        let view = self.owners.tables.view();
+        let tables = view.tables.values().filter(|table| table.set_aside.count() > 0);
+        tables.map(|table| (table.def.name.clone(), table.set_aside.count())).collect()
     }
 
     /// See [`crate::Metadata::write_failure`].

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, LiveEntry, Row, VnodeClock};
+use meridian_crdt::{Context, LiveEntry, Liveness, Row, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId, VnodeKind};
 use parking_lot::Mutex;
@@ -265,8 +265,8 @@ impl Store {
     }
 
     /// Restores a row that lost entries although the clock has their dots, and returns whether it
-    /// is restored. `whole` and `clock` come from an intact replica. The row is left alone if it
-    /// has had a write beyond `clock`, which may have removed the entries.
+    /// is restored. `whole` and `clock` come from an intact replica. The row is left alone if a
+    /// write beyond `clock` may have replaced one of the entries.
     ///
     /// # Errors
     /// Nothing was changed, but for an error of the storage engine that says otherwise.
@@ -276,7 +276,8 @@ impl Store {
         whole: &Row,
         clock: &VnodeClock,
     ) -> Result<bool, StoreError> {
-        self.verifier().put_back(row, whole, clock)
+        let place = self.owners.tables.locate(row)?;
+        place.table.set_aside.contain(&place.key, || self.verifier().put_back(row, whole, clock))
     }
 
     /// Overwrites a stored row without touching the clock, to simulate corruption. It loses data.
@@ -287,10 +288,17 @@ impl Store {
         self.verifier().forge(row, forged)
     }
 
-    /// The time to pass to [`Row::live`] instead of `cut`, for any replica's version of a row.
-    #[must_use]
-    pub fn live_cut(&self, name: &RowKey, row: &Row, cut: Millis) -> Millis {
-        self.verifier().live_cut(name, row, cut)
+    /// The rules by which the entries in some replicas' versions of a row end.
+    ///
+    /// # Errors
+    /// The table is unknown, or a head row cannot be read.
+    pub fn liveness(
+        &self,
+        name: &RowKey,
+        versions: &[&Row],
+        cut: Millis,
+    ) -> Result<Liveness, StoreError> {
+        self.verifier().liveness(name, versions, cut)
     }
 
     /// The rows in which this replica lacks one of another replica's `entries` although it has

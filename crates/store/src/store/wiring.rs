@@ -146,9 +146,8 @@ impl Store {
     }
 
     pub(super) fn verifier(&self) -> Verifier<'_> {
-        let Owners { engine, tables, caches, writer, recent, retired, counters, .. } =
-            &*self.owners;
-        Verifier { engine, tables, caches, writer, recent, retired, counters }
+        let Owners { engine, tables, caches, writer, retired, counters, .. } = &*self.owners;
+        Verifier { engine, tables, caches, writer, retired, counters }
     }
 
     pub(super) fn orphans(&self) -> Orphans<'_> {

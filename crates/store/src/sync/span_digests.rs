@@ -64,7 +64,7 @@ impl SpanDigests<'_> {
             for stored in table.tree.scan(range, &snapshot) {
                 let (key, value) = stored.map_err(|cause| table.failed(b"", cause))?;
                 let size = key.len() + value.len();
-                let row = table.decode(&key, Some(value))?;
+                let row = table.set_aside.contain(&key, || table.decode(&key, Some(value)))?;
                 if !holding.add((table.def.id, key), &row, size) {
                     let held = holding.spans;
                     return Ok((clock, held));

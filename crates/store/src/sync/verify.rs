@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Coverage, DotSet, Entry, LiveEntry, RangeDigest, Row, VnodeClock};
+use meridian_crdt::{Context, Coverage, Entry, LiveEntry, Liveness, RangeDigest, Row, VnodeClock};
 use meridian_lsm::Snapshot;
 use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId};
 
@@ -21,7 +21,6 @@ use crate::format::key::PagePosition;
 use crate::tables::Tables;
 use crate::tables::masks::Cleared;
 use crate::tables::table::{Place, Table};
-use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
 use crate::write::Writer;
 use crate::write::guard::VnodeGuard;
@@ -78,7 +77,6 @@ pub(crate) struct Verifier<'a> {
     pub(crate) tables: &'a Tables,
     pub(crate) caches: &'a CollectionCaches,
     pub(crate) writer: &'a Writer,
-    pub(crate) recent: &'a RecentDots,
     pub(crate) retired: &'a RetiredActors,
     pub(crate) counters: &'a Counters,
 }
@@ -125,8 +123,10 @@ impl Verifier<'_> {
             }
             let name = RowKey { keyspace, table: *table, vnode, key: key.clone() };
             let place = self.tables.locate(&name)?;
-            cleared.go_to(&place.table, &Bytes::copy_from_slice(&place.key), &snapshot)?;
-            let row = cleared.left_of(place.table.row_at(&place.key, &snapshot)?);
+            let row = place.table.set_aside.contain(&place.key, || {
+                cleared.go_to(&place.table, &Bytes::copy_from_slice(&place.key), &snapshot)?;
+                Ok(cleared.left_of(place.table.row_at(&place.key, &snapshot)?))
+            })?;
             let values = row.entries().iter().filter_map(|entry| entry.value.as_ref());
             bytes += values.map(Bytes::len).sum::<usize>();
             read.push(row);
@@ -143,11 +143,18 @@ impl Verifier<'_> {
         let place = self.tables.locate(row)?;
         let mut vnode = self.writer.lock(&place.table.vnodes, place.vnode)?;
         let before = place.table.row_at(&place.key, &self.engine.snapshot().uncached())?;
-        let news = vnode.clock().beyond(clock);
-        let knows_all = before.context().dots().is_subset(clock.dots())
-            && self.is_touched_by_none(vnode.id(), &place, &before, &news);
-        let has_seen = whole.entries().iter().all(|entry| vnode.clock().contains(entry.dot));
-        if !vnode.is_proven() || !knows_all || !has_seen {
+        // A write that the donor lacks may have replaced an entry. The row shows such a write until
+        // it is collected, which takes a report from this replica.
+        let donor = Coverage { clock: Some(clock), context: &Context::default() };
+        let unseen = before.unseen_by(&donor);
+        let is_current = |entry: &Entry| {
+            vnode.clock().contains(entry.dot)
+                && !unseen.may_have_replaced(place.table.policy(), entry, &donor)
+        };
+        if !vnode.is_proven()
+            || vnode.gc.may_have_collected_beyond(clock)
+            || !whole.entries().iter().all(is_current)
+        {
             return Ok(false);
         }
         let kept = before.entries().iter().filter(|entry| whole.entry(entry.dot).is_none());
@@ -191,21 +198,6 @@ impl Verifier<'_> {
         Ok(is_proven.then(|| (locked.clock().clone(), self.engine.snapshot())))
     }
 
-    /// Whether it is known that none of these dots was written to a row. To be asked under the
-    /// vnode's lock.
-    fn is_touched_by_none(
-        &self,
-        vnode: (KeyspaceId, VnodeId),
-        place: &Place,
-        stored: &Row,
-        dots: &DotSet,
-    ) -> bool {
-        let row = (place.table.def.id, Bytes::copy_from_slice(&place.key));
-        dots.is_empty()
-            || stored.context().is_empty()
-                && self.recent.rows_of(vnode, dots).is_some_and(|rows| !rows.contains(&row))
-    }
-
     fn replace_row(
         &self,
         place: &Place,
@@ -216,11 +208,14 @@ impl Verifier<'_> {
         vnode.replace_row((&place.table, &place.key), row)
     }
 
-    pub(crate) fn live_cut(&self, name: &RowKey, row: &Row, cut: Millis) -> Millis {
-        let renewed = self.tables.locate(name).and_then(|place| {
-            place.table.live_cut((&place.key, row), cut, || self.engine.snapshot())
-        });
-        renewed.unwrap_or(cut)
+    pub(crate) fn liveness(
+        &self,
+        name: &RowKey,
+        versions: &[&Row],
+        cut: Millis,
+    ) -> Result<Liveness, StoreError> {
+        let Place { table, key, .. } = self.tables.locate(name)?;
+        table.liveness(&key, versions.iter().copied(), cut, || self.engine.snapshot())
     }
 
     pub(crate) fn lost_rows(
@@ -294,10 +289,12 @@ impl Digesting<'_> {
         for stored in table.tree.scan(range, snapshot) {
             let (key, value) = stored.map_err(|cause| table.failed(&last, cause))?;
             let size = key.len() + value.len();
-            cleared.go_to(table, &key, snapshot)?;
-            let row = cleared.left_of(table.decode(&key, Some(value))?);
-            let cut = table.live_cut((&key, &row), part.cut, || snapshot.clone())?;
-            self.add(table, &key, row.live_digest(cut))?;
+            let digest = table.set_aside.or_skip(&key, || {
+                cleared.go_to(table, &key, snapshot)?;
+                let row = cleared.left_of(table.decode(&key, Some(value))?);
+                Ok(table.liveness(&key, [&row], part.cut, || snapshot.clone())?.digest(&row))
+            })?;
+            self.add(table, &key, digest.flatten())?;
             self.all.rows += 1;
             self.all.bytes += size;
             let is_long = self.all.rows >= VERIFIED_ROWS * factor

@@ -12,6 +12,7 @@ pub(crate) mod indexes;
 pub(crate) mod masks;
 mod merge_backlog;
 pub(crate) mod outlines;
+pub(crate) mod set_aside;
 pub(crate) mod skip_cleared;
 pub(crate) mod summaries;
 pub(crate) mod table;
@@ -37,6 +38,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::catalog::compaction_of;
 use self::conflicts::TableConflicts;
 use self::dropped::DroppedKeyspaces;
+use self::set_aside::{ContainedMerge, SetAside};
 use self::table::{Place, Table};
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -337,6 +339,10 @@ impl Tables {
             Some(table) => table.policy.clone(),
             None => SharedPolicy::new(def.options.policy),
         };
+        let new = || Arc::new(SetAside::new(def.name.clone()));
+        let set_aside = before.map_or_else(new, |table| Arc::clone(&table.set_aside));
+        let operator = RowMerge::new(policy.clone());
+        let merge = ContainedMerge { operator, set_aside: Arc::clone(&set_aside) };
         let defaults = TreeConfig::new(records::tree_name(def.id));
         let blobs = |threshold| Blobs { threshold, ..Blobs::default() };
         let config = TreeConfig {
@@ -352,7 +358,7 @@ impl Tables {
                 TableCompression::Zstd => Compression::Zstd(ZSTD_LEVEL),
             },
             compaction: compaction_of(def),
-            ..defaults.with_merge(Arc::new(RowMerge::new(policy.clone())))
+            ..defaults.with_merge(Arc::new(merge))
         };
         let tree = self.db.create_tree(config)?;
         self.db.cache_rows(&tree, key::head_len)?;
@@ -365,7 +371,18 @@ impl Tables {
         let summaries = before.map(|table| table.summaries.clone()).unwrap_or_default();
         let conflicts = TableConflicts::new(def, &settings, before.map(|it| &it.conflicts));
         let (def, memtable) = (Arc::new(def.clone()), Default::default());
-        Ok(Table { def, settings, conflicts, tree, memtable, indexes, summaries, policy, vnodes })
+        Ok(Table {
+            def,
+            settings,
+            conflicts,
+            tree,
+            memtable,
+            indexes,
+            summaries,
+            set_aside,
+            policy,
+            vnodes,
+        })
     }
 
     /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background

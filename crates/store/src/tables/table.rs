@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Expired, Expiry, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
-use meridian_crdt::{ConflictPolicy, DecodeError, Dot, Entry, Row, VnodeClock};
+use meridian_crdt::typed::{Expired, Expiry, Head, Kind, Mask, Part, Subkey};
+use meridian_crdt::{ConflictPolicy, DecodeError, Dot, Entry, Heads, Liveness, Row, VnodeClock};
 use meridian_lsm::{Snapshot, Tree, WriteBatch};
 use meridian_types::varint::Reader;
 use meridian_types::{Millis, RingPosition, TableDef, TableSettings, Token, VnodeId};
@@ -13,6 +13,7 @@ use meridian_types::{Millis, RingPosition, TableDef, TableSettings, Token, Vnode
 use super::conflicts::TableConflicts;
 use super::indexes::Indexes;
 use super::masks::Cleared;
+use super::set_aside::{PANICKED, SetAside};
 use super::summaries::{LONG_ROW, Summaries};
 use crate::error::{CorruptRow, StoreError};
 use crate::format::key::{self, StoredKey};
@@ -29,6 +30,7 @@ pub(crate) struct Table {
     pub(crate) memtable: MemtableStart,
     pub(crate) indexes: Arc<Indexes>,
     pub(crate) summaries: Arc<Summaries>,
+    pub(crate) set_aside: Arc<SetAside>,
     pub(crate) policy: SharedPolicy,
     pub(crate) vnodes: Arc<Vnodes>,
 }
@@ -104,6 +106,9 @@ impl Table {
         match cause {
             meridian_lsm::Error::Corruption { file, offset, what } => {
                 self.corrupt(key, Some(file), format!("{what}, at offset {offset}"))
+            }
+            meridian_lsm::Error::Merge { reason, .. } if reason == PANICKED => {
+                self.set_aside.error()
             }
             meridian_lsm::Error::Merge { reason, .. } => self.corrupt(key, None, reason),
             cause => cause.into(),
@@ -186,26 +191,29 @@ impl Table {
         shown.map_err(self.undecodable(stored))
     }
 
-    /// The time to pass to [`Row::live`] instead of `cut`. On a typed table the head row may have
-    /// renewed an entry beyond its own deadline, and then no replica has collected any of the row.
-    pub(crate) fn live_cut(
+    /// The rules by which the entries of a row end. The head rows of a typed key are read only if
+    /// one of the row's `versions` needs them.
+    pub(crate) fn liveness<'r>(
         &self,
-        (stored, row): (&[u8], &Row),
+        stored: &[u8],
+        versions: impl IntoIterator<Item = &'r Row>,
         cut: Millis,
         at: impl FnOnce() -> Snapshot,
-    ) -> Result<Millis, StoreError> {
-        let is_past = |it: &Entry| it.expires.is_some_and(|at| TOMBSTONE_EXPIRY < at && at <= cut);
-        if !row.entries().iter().any(is_past) {
-            return Ok(cut);
+    ) -> Result<Liveness, StoreError> {
+        if !self.is_typed() {
+            return Ok(Liveness::of(self.policy(), stored, cut));
         }
-        let Some(subkey) = self.subkey(stored)? else { return Ok(cut) };
+        let encoded = key::subkey_of(stored).map_err(self.undecodable(stored))?;
+        let alone = Liveness::of_subkey(encoded, cut);
+        if !versions.into_iter().any(|row| alone.needs_heads(row)) {
+            return Ok(alone);
+        }
+        let Some(subkey) = self.subkey(stored)? else { return Ok(alone) };
         let (mut cleared, at) = (Cleared::new(|_| true), at());
         cleared.go_to(self, &Bytes::copy_from_slice(stored), &at)?;
-        let head = self.row_at(&stored[..stored.len() - subkey.to_bytes().len()], &at)?;
-        let has_expired = Expiry::at(head.entries(), cut)
-            .and_then(|expiry| expiry.is_collectable(&cleared.mask(), &subkey, row))
-            .map_err(self.undecodable(stored))?;
-        Ok(if has_expired { cut } else { TOMBSTONE_EXPIRY })
+        let head = self.row_at(&stored[..stored.len() - encoded.len()], &at)?;
+        let expiry = Expiry::at(head.entries(), cut).map_err(self.undecodable(stored))?;
+        Ok(Liveness::under(Heads { subkey, mask: cleared.mask().into_owned(), expiry }))
     }
 }
 
@@ -229,7 +237,7 @@ pub(crate) fn has_orphans(row: &Row, clock: &VnodeClock) -> bool {
 
 /// Replaces a stored row of a table that has no summaries.
 pub(crate) fn put_stored(batch: &mut WriteBatch, tree: &Tree, key: &[u8], row: &Row) {
-    debug_assert!(row.summary().is_none(), "an outline lacks entries");
+    assert!(row.summary().is_none(), "an outline lacks entries");
     if row.is_empty() {
         batch.delete(tree, key);
     } else {

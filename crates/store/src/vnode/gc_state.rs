@@ -124,6 +124,12 @@ impl GcState {
         &self.agreed
     }
 
+    /// Whether this replica, or another by its report, may have collected a write that `clock` lacks.
+    pub(crate) fn may_have_collected_beyond(&self, clock: &VnodeClock) -> bool {
+        !self.agreed.is_covered_by(clock)
+            || self.said.as_ref().is_some_and(|said| !said.clock.is_covered_by(clock))
+    }
+
     /// See [`Self::agreed`].
     pub(crate) fn set_agreed(&mut self, agreed: VnodeClock) {
         self.agreed = agreed;

@@ -1,5 +1,6 @@
 //! A vnode that is locked for writing.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -231,6 +232,8 @@ impl<'a> VnodeGuard<'a> {
     /// 1. The rows, their dots and the HLC's bounds go into one WAL batch.
     /// 2. The indexes and caches follow the rows. Nothing can fail from here on.
     /// 3. The clock gets the dots, which wakes sessions, and the watchers of the rows are woken.
+    ///
+    /// A panic in the second step is passed on only after the third, or the dots would be reused.
     pub(crate) fn write_group<'r>(
         &mut self,
         group: Group<'_>,
@@ -239,6 +242,7 @@ impl<'a> VnodeGuard<'a> {
     ) -> Result<Commit, StoreError> {
         let Group { mut batch, dots, clock, top, bounds } = group;
         let (has_dots, is_whole) = (!dots.is_empty(), self.is_clock_due());
+        self.assert_advances(dots, &clock);
         match &clock {
             _ if !has_dots => {}
             _ if !is_whole => self.add_dots(&mut batch, dots),
@@ -253,12 +257,14 @@ impl<'a> VnodeGuard<'a> {
         let before = self.overwritten.is_observing().then(|| self.writer.db.snapshot());
         let commit = self.write_batch(batch, bounds, None)?;
         let derived = &self.writer.derived;
-        if let Some(before) = before {
-            let stored = StoredGroup { recent: &derived.recent, before, top, source };
-            stored.note_expiries(self, rows.clone().collect());
-        }
-        rows.clone().for_each(|row| self.index_row(row, source));
-        derived.caches.update_caches(&mut self.vnode, rows.clone());
+        let followed = catch_unwind(AssertUnwindSafe(|| {
+            if let Some(before) = before {
+                let stored = StoredGroup { recent: &derived.recent, before, top, source };
+                stored.note_expiries(self, rows.clone().collect());
+            }
+            rows.clone().for_each(|row| self.index_row(row, source));
+            derived.caches.update_caches(&mut self.vnode, rows.clone());
+        }));
         self.raise(top);
         if has_dots {
             self.clock_stored(is_whole);
@@ -270,7 +276,33 @@ impl<'a> VnodeGuard<'a> {
         }
         let names = rows.map(|row| (row.place.table.def.name.table(), &row.place.key[..]));
         self.feed.rows_changed(self.id().1, names);
+        if let Err(panic) = followed {
+            derived.caches.invalidate_vnode(&mut self.vnode);
+            self.overwritten.withdraw_all();
+            resume_unwind(panic);
+        }
         Ok(commit)
+    }
+
+    /// A dot that is stored twice hides a write from the replicas that have its first use, and a
+    /// clock that shrinks or lacks a stored dot makes joins revive or drop values.
+    fn assert_advances(&self, dots: &DotSet, clock: &NewClock) {
+        let present = self.clock();
+        match clock {
+            NewClock::With(dot) => {
+                assert!(!present.contains(*dot), "dot {dot} is stored twice");
+                assert!(
+                    dots.contains(*dot) && dots.len() == 1,
+                    "a group has other dots than {dot}"
+                );
+            }
+            NewClock::Whole(_) if dots.is_empty() => {}
+            NewClock::Whole(clock) => {
+                assert!(present.is_covered_by(clock), "a group would shrink the clock");
+                assert!(dots.is_subset(clock.dots()), "a group's clock lacks its dots");
+                assert!(dots.intersection(present.dots()).is_empty(), "a dot is stored twice");
+            }
+        }
     }
 
     /// Stores a receipt that no group has taken, because the rows were here already.
@@ -285,6 +317,7 @@ impl<'a> VnodeGuard<'a> {
         let Derived { recent, caches, hot_keys, .. } = &self.writer.derived;
         let (place, table) = (row.place, row.place.table.def.id);
         recent.applied(self.id(), row.dots, table, &place.key);
+        place.table.set_aside.release(&place.key);
         if place.table.is_typed() {
             caches.dead_ranges().row_written(place.vnode, table, &place.key);
         }
@@ -318,8 +351,10 @@ impl<'a> VnodeGuard<'a> {
         rows: &[(&[u8], &Row)],
     ) -> Result<(), StoreError> {
         for (key, row) in rows {
-            table.put(&mut batch, key, row);
-            self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))?;
+            table.set_aside.contain(key, || {
+                table.put(&mut batch, key, row);
+                self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))
+            })?;
         }
         self.write(batch)
     }
@@ -356,6 +391,7 @@ impl<'a> VnodeGuard<'a> {
         clock: VnodeClock,
         state: Option<VnodeState>,
     ) -> Result<(), StoreError> {
+        assert!(self.clock().is_covered_by(&clock), "a join would shrink the clock");
         let new = clock.beyond(self.clock());
         self.writer.retired.refuse_fenced(self, &new)?;
         let mut past = None;

@@ -1,6 +1,6 @@
 //! What is stored is digested, compared, and given back where it was lost.
 
-use meridian_crdt::RowVersion;
+use meridian_crdt::{Liveness, RowVersion};
 use meridian_store::{Digested, VERIFIED_ROWS, Verifying};
 use meridian_types::VnodeId;
 use proptest::prelude::*;
@@ -69,6 +69,10 @@ fn agree(nodes: &[Node]) -> bool {
         .all(|part| part.iter().all(|it| (it.digest, &it.list) == (part[0].digest, &part[0].list)))
 }
 
+fn rules(node: &Node, row: &RowKey) -> Liveness {
+    node.store.liveness(row, &[], CUT).unwrap()
+}
+
 fn version(node: &Node, row: &RowKey) -> RowVersion {
     let name = [(row.table, row.key.clone())];
     let (clock, mut rows) = node.store.inspect(row.keyspace, row.vnode, &name, 1).unwrap().unwrap();
@@ -122,7 +126,7 @@ fn a_lost_row_is_seen_and_given_back() {
         assert!(!agree(&nodes), "no clock says that anything is missing");
         let (has, lacks) = (version(&nodes[0], &row), version(&nodes[1], &row));
         let dots: Vec<_> = has.row.entries().iter().map(|entry| entry.dot).collect();
-        assert_eq!(has.contradictions(&lacks, CUT), Some(dots));
+        assert_eq!(rules(&nodes[0], &row).contradictions(&has, &lacks), Some(dots));
         assert!(nodes[1].store.put_back(&row, &has.row, &has.clock).unwrap());
         assert!(agree(&nodes));
         assert_eq!(nodes[1].store.clock(keyspace(), row.vnode), has.clock);
@@ -261,7 +265,7 @@ proptest! {
                     let now = version(node, &row);
                     let others = earlier.iter().filter(|(other, of, _)| *other != at && *of == row);
                     for (_, _, before) in others {
-                        let found = now.contradictions(before, CUT).unwrap_or_default();
+                        let found = rules(node, &row).contradictions(&now, before).unwrap_or_default();
                         prop_assert!(found.is_empty() || lost.contains(&row), "{row:?}");
                     }
                     earlier.push((at, row, now));

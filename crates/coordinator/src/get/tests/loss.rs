@@ -166,7 +166,8 @@ fn a_replica_that_lost_a_delete_is_outvoted() {
     assert_reads(Quorum, [reverted, collected, collected], &[]);
     for policy in POLICIES {
         let outcome = read(policy, Quorum, [reverted, &[version(2, &[&tombstone])], &[]]);
-        assert_eq!(outcome.entries, Some(vec![]), "{policy:?}");
+        assert_eq!(outcome.entries, Some(vec![tombstone.clone()]), "{policy:?}");
+        assert_eq!(outcome.repairs, [], "verification needs the tombstone");
     }
 }
 

@@ -192,8 +192,7 @@ impl Expiry {
     /// Whether anything of a row can have expired. If not, [`Self::shown`] only applies the mask.
     #[must_use]
     pub fn may_hide(&self, row: &Row) -> bool {
-        let has_passed = |entry| written_under(entry).is_some_and(|at| at <= self.now);
-        !self.expired.dots.is_empty() || row.entries().iter().any(has_passed)
+        !self.expired.dots.is_empty() || row.entries().iter().any(|it| self.has_passed(it))
     }
 
     /// A row as a reader sees it: [`Mask::shown`] without what has expired.
@@ -293,6 +292,22 @@ impl Expiry {
         self.expired.extend(mask, subkey, row, |entry| self.has_expired(subkey, entry))
     }
 
+    /// The values of a row that are past the deadline that they were written under and stay expired.
+    pub(crate) fn ended_in(
+        &self,
+        mask: &Mask,
+        subkey: &Subkey,
+        row: &Row,
+    ) -> Result<DotSet, DecodeError> {
+        let mask = self.mask_of(mask, subkey, row)?;
+        let has_ended = |entry: &&Entry| self.has_passed(entry) && mask.hides(entry.dot);
+        Ok(row.entries().iter().filter(has_ended).map(|entry| entry.dot).collect())
+    }
+
+    fn has_passed(&self, entry: &Entry) -> bool {
+        written_under(entry).is_some_and(|at| at <= self.now)
+    }
+
     /// Whether every value in a row is past the deadline that it was written under and stays expired.
     /// Such a row is collected whole, because an expired assignment hides those that lost to it.
     ///
@@ -304,8 +319,7 @@ impl Expiry {
         subkey: &Subkey,
         row: &Row,
     ) -> Result<bool, DecodeError> {
-        let has_passed = |entry: &Entry| written_under(entry).is_some_and(|at| at <= self.now);
-        if subkey.part == Part::Head || !row.entries().iter().any(has_passed) {
+        if subkey.part == Part::Head || !row.entries().iter().any(|it| self.has_passed(it)) {
             return Ok(false);
         }
         let mask = self.mask_of(mask, subkey, row)?;

@@ -131,15 +131,17 @@ pub fn visible<'r>(
     now: Millis,
 ) -> impl Iterator<Item = &'r Entry> {
     let hidden = hidden_in(row, hidden);
-    let competes = |it: &&Entry| {
-        policy == ConflictPolicy::Lww
-            && it.value.is_some()
-            && it.expires != Some(Renewal::EXPIRES)
-            && !hidden.contains(it.dot)
-    };
-    let last = row.entries().iter().filter(competes).map(|it| (it.stamp, it.dot)).max();
+    let last = (policy == ConflictPolicy::Lww).then(|| last_write(row, &hidden)).flatten();
     row.live(now)
-        .filter(move |it| !hidden.contains(it.dot) && last.is_none_or(|(_, dot)| it.dot == dot))
+        .filter(move |it| !hidden.contains(it.dot) && last.is_none_or(|last| it.dot == last.dot))
+}
+
+/// The put or delete that wins on an LWW item, whether or not it has expired.
+pub(crate) fn last_write<'r>(row: &'r Row, hidden: &DotSet) -> Option<&'r Entry> {
+    let competes = |it: &&Entry| {
+        it.value.is_some() && it.expires != Some(Renewal::EXPIRES) && !hidden.contains(it.dot)
+    };
+    row.entries().iter().filter(competes).max_by_key(|it| it.rank())
 }
 
 /// Whether an entry is the tombstone of a [sweep](super::Rewrite::sweeping).

@@ -10,7 +10,7 @@ use meridian_types::Millis;
 use super::Mutation;
 use super::history::{History, Op};
 use super::replica::{HEAD, HeadWrite, Replica};
-use crate::earlier::{Contradiction, Earlier};
+use crate::earlier::{Contradiction, Earlier, lasting};
 
 /// A broken promise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub(crate) fn run(history: &History, broken: Option<Mutation>) -> Result<(), Vio
         let rows: Vec<Vec<Row>> = world.replicas.iter().map(|it| it.comparable()).collect();
         let all =
             world.replicas.iter().zip(&rows).map(|(it, rows)| (it.index, &it.now.clock, &rows[..]));
-        earlier.check(all, Millis(0)).map_err(Violation::Contradiction)?;
+        earlier.check(all, &lasting()).map_err(Violation::Contradiction)?;
     }
     world.settle();
     world.check()?;

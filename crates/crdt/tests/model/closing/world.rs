@@ -12,7 +12,7 @@ use super::Mutation;
 use super::history::{History, Op, TO_ITS_END};
 use super::pull::Pull;
 use super::replica::Replica;
-use crate::earlier::{Contradiction, Earlier};
+use crate::earlier::{Contradiction, Earlier, lasting};
 use crate::support::Progress;
 
 struct Write {
@@ -117,7 +117,7 @@ pub(crate) fn run(history: &History, broken: Option<Mutation>) -> Result<(), Vio
         world.check_step()?;
         let sound = world.replicas.iter().filter(|replica| !replica.is_rebuilding());
         let sound = sound.map(|it| (it.index, &it.live.clock, &it.live.rows[..]));
-        earlier.check(sound, Millis(0))?;
+        earlier.check(sound, &lasting())?;
     }
     world.settle()?;
     world.check_end()

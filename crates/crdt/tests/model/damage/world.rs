@@ -12,7 +12,7 @@ use super::mutations::Mutation;
 use super::oracle::{Oracle, Violation};
 use super::pull::Pull;
 use super::replica::{Reissued, Replica};
-use crate::earlier::Earlier;
+use crate::earlier::{Earlier, lasting};
 use crate::support::{Progress, ordered};
 
 /// Rounds in which everybody pulls from everybody: one to sweep, one for what was written anew in
@@ -51,7 +51,7 @@ pub(crate) fn run(history: &History, broken: Option<Mutation>) -> Result<(), Vio
         world.step(*op)?;
         Oracle::check_equal_clocks(&world.replicas)?;
         let sound = world.replicas.iter().filter(|replica| !replica.is_rebuilding());
-        earlier.check(sound.map(|it| (it.index, &it.clock, &it.rows[..])), Millis(0))?;
+        earlier.check(sound.map(|it| (it.index, &it.clock, &it.rows[..])), &lasting())?;
     }
     world.settle()?;
     world.oracle.check_end(&world.replicas)

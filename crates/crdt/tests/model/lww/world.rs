@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use meridian_crdt::{Actor, Context, Delta, Dot, Entry, Row, VnodeClock};
+use meridian_crdt::{Actor, Context, Delta, Dot, Entry, Liveness, Row, VnodeClock};
 use meridian_types::{ConflictPolicy, Hlc, Millis};
 
 use super::evidence::SKEW;
@@ -77,7 +77,7 @@ pub(crate) fn run(history: &History, broken: Option<Mutation>) -> Result<(), Vio
         world.oracle.check_step(world.members(), world.now)?;
         let sound = world.members().iter().filter(|replica| !replica.is_rebuilding());
         let sound = sound.map(|it| (it.index, &it.live.clock, &it.live.rows[..]));
-        earlier.check(sound, Millis(world.now + SKEW))?;
+        earlier.check(sound, &Liveness::of(ConflictPolicy::Lww, b"", Millis(world.now + SKEW)))?;
     }
     world.settle()?;
     world.oracle.check_end(world.members(), world.now)

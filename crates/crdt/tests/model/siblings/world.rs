@@ -12,7 +12,7 @@ use super::mutations::Mutation;
 use super::oracle::{Oracle, Violation};
 use super::pull::Pull;
 use super::replica::Replica;
-use crate::earlier::Earlier;
+use crate::earlier::{Earlier, lasting};
 use crate::support::{Progress, ordered};
 
 /// The values of writes: each the byte of its number, so that no run allocates for them.
@@ -68,7 +68,7 @@ pub(crate) fn run(history: &History, broken: Option<Mutation>) -> Result<(), Vio
         // What is found without its context keeps its dot here; `damage` does better.
         if !history.damage {
             let all = world.replicas.iter().map(|it| (it.index, &it.clock, &it.rows[..]));
-            earlier.check(all, Millis(0))?;
+            earlier.check(all, &lasting())?;
         }
     }
     world.settle();

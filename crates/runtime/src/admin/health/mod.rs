@@ -71,6 +71,7 @@ impl HealthMonitor {
         };
         let (me, level) = (self.env.id(), self.env.options().default_consistency);
         let mut findings = self.panic_findings();
+        findings.extend(self.set_aside_findings());
         findings.extend(condition.findings());
         findings.extend(self.cluster.removal().map(|what| Finding {
             severity: Severity::Failure,
@@ -163,6 +164,21 @@ impl HealthMonitor {
             .into_iter()
             .chain(survived)
             .collect()
+    }
+
+    /// The keys are users' data, so they stay in the log.
+    fn set_aside_findings(&self) -> impl Iterator<Item = Finding> {
+        self.status.health.store.rows_set_aside().into_iter().map(|(table, count)| Finding {
+            severity: Severity::Warning,
+            aspect: Aspect::Data,
+            what: match count {
+                1 => format!("1 row of {table} is set aside after a panic"),
+                _ => format!("{count} rows of {table} are set aside after a panic"),
+            },
+            help: "this is a bug; report it with the node's log, which names the keys, and \
+                   overwrite or delete them"
+                .to_owned(),
+        })
     }
 
     /// Only the impaired node itself fails its check. An unreachable one has another finding.

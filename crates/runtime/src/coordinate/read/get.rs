@@ -174,7 +174,7 @@ impl ReadCoordinator {
         let mut actions = GetActions::new();
         let machine = GetMachine::start_in_session(plan, options, seen.clone(), &mut actions);
         let mut get = Running::new(machine, call.id, options.deadline);
-        get.machine.set_wall_clock(self.env.wall());
+        get.machine.set_row(&row.key, self.env.wall());
         if function.is_some() {
             get.machine.expect_outlines();
         }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Coverage, DotSet, Entry, VnodeClock};
+use meridian_crdt::{DotSet, Entry, RowVersion, VnodeClock};
 use meridian_repair::message::{PullPage, PullRequest, PulledRow, RepairReply, RepairRequest};
 use meridian_types::{KeyspaceId, NodeId, RowKey, VnodeId, VnodeKind};
 
@@ -133,20 +133,19 @@ impl Verifier {
 
     /// The rows of a page with a value in a gap that no write in the local row explains.
     fn disputed(&self, place @ (keyspace, vnode): Place, page: PullPage) -> Vec<RowKey> {
-        let (catalog, now) = (self.store.catalog(), self.env.wall());
+        let (clock, now) = (Arc::new(page.clock), self.env.wall());
         let is_disputed = |PulledRow { table, key, row }: PulledRow| {
-            let in_gap = |entry: &&Entry| self.gaps.contains(place, entry.dot);
+            let in_gap = |entry: &Entry| self.gaps.contains(place, entry.dot);
+            row.entries().iter().find(|entry| in_gap(entry))?;
             let name = RowKey { keyspace, table, vnode, key };
-            let cut = self.store.live_cut(&name, &row, now);
-            let mut missing = row.live(cut).filter(in_gap).peekable();
-            missing.peek()?;
-            let policy = catalog.tables().find(|def| def.id == table)?.options.policy;
-            let own = self.store.read(&name).ok()?;
-            let holder = Coverage { clock: Some(&page.clock), context: row.context() };
-            let is_unexplained = |entry: &Entry| {
-                own.has_dropped(entry.dot) && !own.row.may_have_replaced(policy, entry, &holder)
-            };
-            missing.any(is_unexplained).then_some(name)
+            let holder = RowVersion { row, clock: Arc::clone(&clock) };
+            let is_disputed = self.store.unless_set_aside(&name, || {
+                let own = self.store.read(&name).ok()?;
+                let liveness = self.store.liveness(&name, &[&holder.row, &own.row], now).ok()?;
+                let mut fates = liveness.fates(&holder, &own).into_iter();
+                Some(fates.any(|(entry, fate)| fate.is_disputed() && in_gap(entry)))
+            });
+            is_disputed??.then_some(name)
         };
         page.rows.into_iter().filter_map(is_disputed).collect()
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use meridian_crdt::RowVersion;
+use meridian_crdt::{Liveness, RowVersion};
 use meridian_repair::message::{PulledRow, RepairReply, RepairRequest};
-use meridian_repair::verify::{Held, PutBack, Verdict, judge, put_back_with_abstention};
+use meridian_repair::verify::{Held, PutBack, Verdict, Voters, judge, put_back};
 use meridian_types::{KeyspaceId, Millis, NodeId, RowKey, TableId, VnodeId};
 
 use super::Verifier;
@@ -20,6 +20,9 @@ const ROWS_AT_ONCE: usize = 64;
 /// The pauses before undecided rows are reread, in milliseconds, so that writes in flight can
 /// arrive.
 const PAUSES_MS: [u64; 4] = [250, 1_000, 2_000, 4_000];
+
+/// How often a restore is planned, if the row changes each time before it arrives.
+const ATTEMPTS: usize = 3;
 
 /// A table and a key.
 type Name = (TableId, Bytes);
@@ -34,6 +37,12 @@ pub(super) struct Suspects {
     pub(super) replicas: usize,
     pub(super) cut: Millis,
     pub(super) mend: bool,
+}
+
+impl Suspects {
+    fn row(&self, (table, key): &Name) -> RowKey {
+        RowKey { keyspace: self.place.0, table: *table, vnode: self.place.1, key: key.clone() }
+    }
 }
 
 /// A row whose differences the clocks do not explain.
@@ -59,8 +68,7 @@ impl Verifier {
                     Verdict::Open => open += 1,
                     Verdict::Contradiction => {
                         let name = (table, key);
-                        let mended =
-                            suspects.mend && self.restore_row(suspects, &name, &held).await;
+                        let mended = suspects.mend && self.restore_row(suspects, &name).await;
                         let (table, key) = name;
                         differing.push(Differing { table, key, held, mended });
                     }
@@ -90,9 +98,12 @@ impl Verifier {
         rows: &[Name],
     ) -> Vec<(Verdict, Vec<Held>)> {
         let first = self.inspect(suspects, rows).await.into_iter().zip(rows);
-        let mut judged: Vec<(Verdict, Vec<Held>)> = first
-            .map(|(held, name)| (judge(&held, &held, self.cut_of(suspects, name, &held)), held))
-            .collect();
+        let verdict = |name: &Name, earlier: &[Held], later: &[Held]| {
+            let judged = self.with_rules(suspects, name, later, |it| judge(earlier, later, it));
+            judged.unwrap_or(Verdict::Open)
+        };
+        let mut judged: Vec<(Verdict, Vec<Held>)> =
+            first.map(|(held, name)| (verdict(name, &held, &held), held)).collect();
         for pause in PAUSES_MS {
             let open = judged.iter().enumerate().filter(|(_, (it, _))| *it == Verdict::Open);
             let open: Vec<usize> = open.map(|(at, _)| at).collect();
@@ -103,19 +114,23 @@ impl Verifier {
             let names: Vec<Name> = open.iter().map(|&at| rows[at].clone()).collect();
             let later = self.inspect(suspects, &names).await;
             for (at, later) in open.into_iter().zip(later) {
-                let cut = self.cut_of(suspects, &rows[at], &later);
-                judged[at] = (judge(&judged[at].1, &later, cut), later);
+                judged[at] = (verdict(&rows[at], &judged[at].1, &later), later);
             }
         }
         judged
     }
 
-    /// The time at which a row's entries must be live to be compared.
-    fn cut_of(&self, suspects: &Suspects, (table, key): &Name, held: &[Held]) -> Millis {
-        let (keyspace, vnode) = suspects.place;
-        let name = RowKey { keyspace, table: *table, vnode, key: key.clone() };
-        let cuts = held.iter().map(|(_, it)| self.store.live_cut(&name, &it.row, suspects.cut));
-        cuts.min().unwrap_or(suspects.cut)
+    /// Applies the rules by which a row's entries end. `None` if this node cannot read the row.
+    fn with_rules<T>(
+        &self,
+        suspects: &Suspects,
+        name: &Name,
+        held: &[Held],
+        decide: impl FnOnce(&Liveness) -> T,
+    ) -> Option<T> {
+        let (row, versions) = (suspects.row(name), Vec::from_iter(held.iter().map(|it| &it.1.row)));
+        let liveness = || self.store.liveness(&row, &versions, suspects.cut).ok();
+        self.store.unless_set_aside(&row, || liveness().map(|it| decide(&it))).flatten()
     }
 
     /// Reads some rows from all replicas, in replica order.
@@ -157,32 +172,43 @@ impl Verifier {
 
     /// Restores the entries that replicas have lost. Returns whether the row is consistent
     /// afterwards.
-    async fn restore_row(
+    async fn restore_row(self: &Arc<Self>, suspects: &Suspects, name: &Name) -> bool {
+        let names = std::slice::from_ref(name);
+        for _ in 0..ATTEMPTS {
+            // The fewer writes the donor's version lacks, the likelier it is accepted.
+            let held = self.inspect(suspects, names).await.concat();
+            if self.send_restores(suspects, name, &held).await {
+                let judged = self.judge_rows(suspects, names).await;
+                return judged.iter().all(|(verdict, _)| *verdict == Verdict::Explained);
+            }
+        }
+        // The donor is behind, or the replica is unreachable.
+        self.store.suspect_loss(&suspects.row(name));
+        false
+    }
+
+    /// Returns whether every replica has accepted what it lacks.
+    async fn send_restores(
         self: &Arc<Self>,
         suspects: &Suspects,
         name: &Name,
         held: &[Held],
     ) -> bool {
-        let (keyspace, vnode) = suspects.place;
-        let (table, key) = name;
-        let is_copied = |dot| self.gaps.contains(suspects.place, dot);
-        let (abstention, cut) = ((self.env.id(), is_copied), self.cut_of(suspects, name, held));
-        for back in put_back_with_abstention(held, suspects.replicas, cut, abstention) {
+        let plan = |liveness: &Liveness| {
+            let is_copied = &|dot| self.gaps.contains(suspects.place, dot);
+            let (replicas, leader) = (suspects.replicas, self.env.id());
+            put_back(&Voters { held, replicas, leader, is_copied }, liveness)
+        };
+        let RowKey { keyspace, table, vnode, key } = suspects.row(name);
+        for back in self.with_rules(suspects, name, held, plan).unwrap_or_default() {
             let PutBack { node, whole: row, clock } = back;
-            let row = PulledRow { table: *table, key: key.clone(), row };
-            let clock = meridian_crdt::VnodeClock::clone(&clock);
+            let row = PulledRow { table, key: key.clone(), row };
+            let clock = Arc::unwrap_or_clone(clock);
             let request = RepairRequest::PutBack { keyspace, vnode, row, clock };
-            match self.ask_stored(node, request).await {
-                Ok(RepairReply::PutBack(true)) => {}
-                // The row has changed, the donor is behind or the replica is unreachable.
-                Ok(_) | Err(_) => {
-                    let (table, key) = name.clone();
-                    self.store.suspect_loss(&RowKey { keyspace, table, vnode, key });
-                    return false;
-                }
+            if !matches!(self.ask_stored(node, request).await, Ok(RepairReply::PutBack(true))) {
+                return false;
             }
         }
-        let judged = self.judge_rows(suspects, std::slice::from_ref(name)).await;
-        judged.iter().all(|(verdict, _)| *verdict == Verdict::Explained)
+        true
     }
 }

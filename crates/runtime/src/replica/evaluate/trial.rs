@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meridian_command::{KeyCommand, Program, Transaction};
 use meridian_coordinator::leadership::ProbeReply;
 use meridian_crdt::typed::Kind;
-use meridian_crdt::{LiveEntry, Row};
+use meridian_crdt::{LiveEntry, Liveness, Row};
 use meridian_evaluator::{Evaluation, Preparation, Stop};
 use meridian_store::{SlotKey, SlotTransaction};
 use meridian_types::TableId;
@@ -72,7 +72,8 @@ impl Evaluator {
         if !table.is_typed() {
             let name = self.store.row_key(&table.def, key.clone());
             let read = self.store.read_outline(&name, &|it| it.newest(now).is_some()).ok()?.version;
-            let entries = LiveEntry::of(key, &read.row, now).collect();
+            let liveness = Liveness::of(table.def.options.policy, key, now);
+            let entries = LiveEntry::of(key, &read.row, &liveness).collect();
             return Some(ProbeReply { clock: read.clock, entries, promise: None });
         }
         let mut stop = None;

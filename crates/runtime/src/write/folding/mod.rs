@@ -9,7 +9,9 @@ mod settle;
 mod summaries;
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
 use bytes::Bytes;
 use meridian_command::Transaction;
@@ -19,7 +21,9 @@ use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
 use meridian_service::RequestError;
 use meridian_store::Store;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
+use meridian_types::{
+    ConflictPolicy, ConsistencyLevel, Millis, Mutation, RowKey, RowName, TableId, broken, murmur3,
+};
 use meridian_wire::replica::OUTLINES_SINCE;
 
 use self::select::{History, Values};
@@ -186,7 +190,8 @@ impl Folder {
         if self.begin(Task::MakeRoom, name) {
             let name = name.clone();
             self.spawn(|this| async move {
-                this.make_room(&name, &Context::default()).await;
+                let nothing = Context::default();
+                unless_set_aside(&this.store, &name, this.make_room(&name, &nothing)).await;
                 this.end(Task::MakeRoom, name);
             });
         }
@@ -253,7 +258,8 @@ impl Folder {
                 return this.end(Task::Background, name);
             }
             let mut delay = SETTLE_MS + this.env.random() % JITTER_MS;
-            is_due = this.fold_settled(&name, &mut settlement, &mut delay).await.is_some();
+            let pass = this.fold_settled(&name, &mut settlement, &mut delay);
+            is_due = unless_set_aside(&this.store, &name, pass).await.flatten().is_some();
             let wait = this.env.sleep(this.env.now().plus(delay));
             drop(this);
             wait.await;
@@ -283,7 +289,8 @@ impl Folder {
             && replicas.all().iter().min() == Some(&self.env.id());
         let pause = before.time_to_gain(SETTLE_BYTES, &history, now).filter(|_| hurries);
         let settled = settlement.advance(survey, row.stored.clock.dots());
-        let leaving = before.leaving(&history, Some(settled));
+        let leaving =
+            before.leaving(&history, (!broken(Mutation::FoldUnsettled)).then_some(settled));
         let is_current =
             self.fold((&table, name), &mut row, leaving.as_slice(), Task::Background).await;
         // The merge may fail, or the deadlines may be too far apart.
@@ -395,6 +402,21 @@ impl Folder {
         }
         Ok(deltas)
     }
+}
+
+/// Runs background work on one row, unless the row is set aside. A panic sets it aside, and one in
+/// a job that the work has started does not stop the node either.
+async fn unless_set_aside<T>(
+    store: &Store,
+    name: &RowKey,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let (mut work, task) = (Box::pin(work), meridian_telemetry::Task::isolated("row upkeep"));
+    poll_fn(|context| {
+        let step = store.unless_set_aside(name, || task.enter(|| work.as_mut().poll(context)));
+        step.map_or(Poll::Ready(None), |step| step.map(Some))
+    })
+    .await
 }
 
 /// What this replica's range tombstones hide of an item.

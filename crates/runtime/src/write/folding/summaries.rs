@@ -10,7 +10,7 @@ use meridian_store::Store;
 use meridian_types::{Millis, RowKey};
 use meridian_vfs::at_once;
 
-use super::{Folder, hidden_of_item};
+use super::{Folder, hidden_of_item, unless_set_aside};
 use crate::coordinate::Merger;
 use crate::env::{Env, Spawner, spawner};
 use crate::read::SiblingObserver;
@@ -31,7 +31,8 @@ impl Summariser {
         loop {
             for (name, needs_value) in self.replica.summaries.take().await {
                 // After a failure, reads use the row and ask again.
-                self.summarise(name.clone(), needs_value).await;
+                let work = self.summarise(name.clone(), needs_value);
+                unless_set_aside(&self.store, &name, work).await;
                 self.replica.summaries.finish(&name);
                 self.host().yield_now().await;
             }

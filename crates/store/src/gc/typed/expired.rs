@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::Row;
 use meridian_crdt::typed::{Expiry, Mask, Part, Seen, Subkey};
+use meridian_crdt::{Heads, Liveness, Row};
 use meridian_types::Millis;
 
 use super::{Reclaimed, TypedPass};
@@ -53,6 +53,13 @@ impl TypedPass<'_> {
         // A row that the head has renewed is found again through the head's own deadline.
         let has_expired = key.settled.is_collectable(mask, subkey, row);
         Ok(Some(has_expired.map_err(self.corrupt(stored))?).filter(|it| !it || key.is_stable))
+    }
+
+    /// The rules of a row that [has expired](Self::has_expired).
+    pub(super) fn liveness(&self, subkey: &Subkey, mask: &Mask) -> Liveness {
+        let without_head = || Expiry::without_head(self.judged.closed);
+        let expiry = self.key.as_ref().map_or_else(without_head, |key| key.settled.clone());
+        Liveness::under(Heads { subkey: subkey.clone(), mask: mask.clone(), expiry })
     }
 
     /// Whether a key's head row, as of a time, has expired writes that it has not cleared.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use meridian_crdt::typed::items::{self, Deleted, Position, RangeTombstone, TrimLog};
 use meridian_crdt::typed::{Reclaim, Rewrite, TOMBSTONE_EXPIRY};
-use meridian_crdt::{DotSet, Entry, Renewals, Row};
+use meridian_crdt::{DotSet, Entry, Liveness, Renewals, Row};
 use meridian_lsm::Snapshot;
 use meridian_types::ConflictPolicy;
 
@@ -72,7 +72,7 @@ impl<'a> ItemJudge<'a> {
             Reclaim::Keep
         } else if !self.judged.horizon.covers(row) || row.has_split_fold(&hidden, closed) {
             Reclaim::Wait
-        } else if row.live(closed).next().is_none() {
+        } else if Liveness::of_item(policy, closed).live(row).next().is_none() {
             Reclaim::Drop
         } else {
             // Verification would take the absence of a live entry for a loss.

@@ -10,9 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::typed::items::Position;
-use meridian_crdt::typed::{
-    Horizon, Part, Reclaim, Rewrite, Seen, Subkey, TOMBSTONE_EXPIRY, needs_reset,
-};
+use meridian_crdt::typed::{Horizon, Part, Reclaim, Rewrite, Seen, Subkey, needs_reset};
 use meridian_crdt::{DecodeError, Delta, Dot, DotSet, Evidence, Row};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::RowKey;
@@ -144,10 +142,10 @@ impl<'a> TypedPass<'a> {
             return Ok(Reclaim::Wait);
         };
         if has_expired {
-            let (left, cut) = (cleared.left_of(row.clone()), self.judged.closed);
+            let left = cleared.left_of(row.clone());
             // An entry that expired by a rule or with a sibling is live to verification, which would
             // take its absence for a loss. One replica therefore deletes it with an ordinary write.
-            let is_live = left.live(cut.max(TOMBSTONE_EXPIRY)).next().is_some();
+            let is_live = self.liveness(subkey, &cleared.mask()).live(&left).next().is_some();
             return Ok(match self.horizon().covers(row) {
                 false => Reclaim::Wait,
                 true if is_live => Reclaim::Rewrite(Rewrite::TOMBSTONE),

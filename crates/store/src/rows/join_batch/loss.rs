@@ -4,7 +4,9 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Coverage, DotSet, Entry, Row, RowVersion, VnodeClock};
+use meridian_crdt::{
+    Context, Coverage, DotSet, Entry, Fate, Liveness, Row, RowVersion, VnodeClock,
+};
 use meridian_types::{TableId, VnodeId};
 
 use crate::engine::Engine;
@@ -45,8 +47,9 @@ impl Source<'_> {
         }
     }
 }
-/// Returns to `after` the live entries of `before` that a join with `other` dropped although no
-/// write can have replaced them.
+
+/// Returns to `after` the entries of `before` that a join with `other` dropped although they were
+/// neither replaced nor collectable.
 pub(super) fn keep_unreplaced(
     (engine, minter): (&Engine, &Minter),
     (place, vnode): (&Place, &Vnode),
@@ -66,17 +69,18 @@ pub(super) fn keep_unreplaced(
         return;
     }
     let now = minter.hlc().last().millis();
-    let cut = place.table.live_cut((&place.key, before), now, || engine.snapshot());
-    let cut = cut.unwrap_or(now);
-    let live: DotSet = before.live(cut).map(|entry| entry.dot).collect();
-    dropped.retain(|entry| live.contains(entry.dot));
-    if let Some(clock) = source.clock() {
-        let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
-        let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };
-        let lost = own.contradictions(&peer, cut).unwrap_or_default();
-        let lost = DotSet::from_iter(lost);
-        dropped.retain(|entry| lost.contains(entry.dot));
-    }
+    // A head row that cannot be read leaves every value live.
+    let liveness = place.table.liveness(&place.key, [before, other], now, || engine.snapshot());
+    let liveness = liveness.unwrap_or_else(|_| Liveness::of_subkey(b"", now));
+    let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
+    let clock = source.clock().map_or_else(|| own.clock.clone(), Arc::new);
+    let is_kept = |fate: Fate| match source {
+        Source::Pull => fate.is_disputed(),
+        Source::ReadRepair(_) | Source::FullPull(_) => fate == Fate::Lost,
+    };
+    let fates = liveness.fates(&own, &RowVersion { row: other.clone(), clock }).into_iter();
+    let kept = DotSet::from_iter(fates.filter(|(_, it)| is_kept(*it)).map(|(it, _)| it.dot));
+    dropped.retain(|entry| kept.contains(entry.dot));
     if dropped.is_empty() {
         return;
     }

@@ -2,6 +2,8 @@
 
 pub(crate) mod loss;
 
+use std::sync::Arc;
+
 use meridian_crdt::typed::{is_tombstone, may_lose_boundary};
 use meridian_crdt::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot, WriteBatch};
@@ -12,6 +14,7 @@ use super::repair::Joiner;
 use crate::cache::ChangedRow;
 use crate::due::needs::Filed;
 use crate::error::StoreError;
+use crate::format::key;
 use crate::mint::hlc::HlcBounds;
 use crate::tables::skip_cleared::holds_range_tombstones;
 use crate::tables::table::Place;
@@ -176,7 +179,7 @@ impl<'a> JoinBatch<'a> {
         theirs: &Context,
         source: Source<'_>,
     ) -> Result<Joined, StoreError> {
-        debug_assert!(other.summary().is_none(), "an outline would remove what it leaves out");
+        assert!(other.summary().is_none(), "an outline would remove what it leaves out");
         self.join(place, other, source, |policy, row, clock| match policy {
             ConflictPolicy::Siblings | ConflictPolicy::Typed => {
                 row.join_answer(policy, clock, other, theirs);
@@ -198,6 +201,17 @@ impl<'a> JoinBatch<'a> {
         if self.room == 0 || self.batch.bytes() >= JOINED_BYTES || self.is_out_of_order(&place) {
             self.make_room(place.token.slot())?;
         }
+        let (set_aside, stored) = (Arc::clone(&place.table.set_aside), key::copy(&place.key));
+        set_aside.contain(&stored, || self.join_row(place, other, source, join))
+    }
+
+    fn join_row(
+        &mut self,
+        place: Place,
+        other: &Row,
+        source: Source<'_>,
+        join: impl FnOnce(ConflictPolicy, &mut Row, &mut VnodeClock),
+    ) -> Result<Joined, StoreError> {
         self.restore_boundaries(&place, other)?;
         self.slot = Some(place.token.slot());
         self.room -= 1;

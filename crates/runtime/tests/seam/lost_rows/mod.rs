@@ -1,5 +1,7 @@
 //! A row that one replica silently lost is still read, never spreads as a delete, and is restored.
 
+mod endings;
+
 use meridian_coordinator::message::ReplicaRequest;
 use meridian_crdt::Row;
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Subkey};
