@@ -1,4 +1,4 @@
-//! Generates a release's archives: `release_fixture BINARY DIRECTORY`.
+//! Generates a release's archives: `release_fixture BINARY DIRECTORY [ARCHIVE...]`.
 //! `tests/release/README.md` describes the contents.
 
 use std::path::{Path, PathBuf};
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use meridian_tests::release::items::{
-    Item, Target, create_schema, extend_schema, redis, register_function,
+    Item, Target, create_schema, extend_schema, redis, register_functions,
 };
 use meridian_tests::release::{
-    FIXTURE_TIME, FakeClock, PENDING_KEYS, PIECE_VALUE_BYTES, Release, Servers, formats, metric,
-    rest, tokens,
+    FIXTURE_TIME, FakeClock, PENDING_KEYS, PIECE_VALUE_BYTES, Release, Servers, Topology, aged,
+    formats, metric, regions, rest, tokens,
 };
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Node, eventually};
@@ -20,43 +20,62 @@ use tokio::time::{Instant, sleep_until};
 
 const ITEMS: &[Item] = Release::LATEST.items();
 
+const ARCHIVES: [&str; 7] = ["data", "stopped", "restored", "users", "backup", "aged", "regions"];
+
 #[tokio::main]
 async fn main() -> Result<()> {
-    let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(Into::into).collect();
-    let [binary, output] = &arguments[..] else { bail!("usage: release_fixture BINARY DIRECTORY") };
-    // `interrupt_batches` pauses a node that must not be marked down.
-    let mut servers = start(binary, "links.down_after_ms = 30000").await?;
-    let saved = populate(&mut servers, binary).await.with_context(|| servers.logs())?;
-    pack(&servers, &saved, &["data", "before-hints"], &output.join("data.tar.gz"))?;
-
-    let mut servers = start(binary, "gc = { interval_s = 1, max_skew_s = 1 }").await?;
-    let saved = split_and_stop(&mut servers, binary).await.with_context(|| servers.logs())?;
-    pack(&servers, &saved, &["data"], &output.join("stopped.tar.gz"))?;
-
-    let servers = restore_into_a_replacement(binary).await?;
-    pack(&servers, &json!({}), &["data", "backup"], &output.join("restored.tar.gz"))?;
-
-    // Users have their own cluster, because they make every request need a login.
-    let mut servers = start(binary, "").await?;
-    let saved = create_users(&mut servers, binary)?;
-    servers.kill();
-    pack(&servers, &saved, &["data"], &output.join("users.tar.gz"))?;
-
-    let mut servers = start(binary, "").await?;
-    let saved = back_up_and_export(&mut servers, binary).await.with_context(|| servers.logs())?;
-    let files = ["backup", "export", "followed", "encrypted", "backup.key"];
-    pack(&servers, &saved, &files, &output.join("backup.tar.gz"))
+    let arguments = Vec::from_iter(std::env::args().skip(1));
+    let [binary, output, chosen @ ..] = &arguments[..] else {
+        bail!("usage: release_fixture BINARY DIRECTORY [ARCHIVE...]")
+    };
+    let chosen = Vec::from_iter(chosen.iter().map(String::as_str));
+    for archive in if chosen.is_empty() { &ARCHIVES } else { &chosen[..] } {
+        let output = Path::new(output).join(format!("{archive}.tar.gz"));
+        generate(archive, Path::new(binary), &output).await.context(archive.to_string())?;
+    }
+    Ok(())
 }
 
-async fn start(binary: &Path, settings: &str) -> Result<Servers> {
+async fn generate(archive: &str, binary: &Path, output: &Path) -> Result<()> {
+    let (topology, settings) = match archive {
+        // `interrupt_batches` pauses a node that must not be marked down.
+        "data" => (Topology::ThreeNodes, "links.down_after_ms = 30000"),
+        "stopped" => (Topology::ThreeNodes, aged::SETTINGS),
+        "aged" => (Topology::OneNode, aged::SETTINGS),
+        "regions" => (Topology::TwoDatacenters, regions::SETTINGS),
+        _ => (Topology::ThreeNodes, ""),
+    };
     let clock = FakeClock::starting_at(FIXTURE_TIME).context("faketime is not installed")?;
-    let mut servers = Servers::configure(settings, Some(clock))?;
+    let servers = &mut Servers::with_topology(topology, settings, Some(clock))?;
     servers.start(binary).await?;
-    Ok(servers)
+    let (saved, files): (_, &[&str]) = match archive {
+        "data" => (populate(servers, binary).await, &["data", "before-hints"]),
+        "stopped" => (split_and_stop(servers, binary).await, &["data"]),
+        "restored" => (restore_into_a_replacement(servers, binary).await, &["data", "backup"]),
+        // Users have their own cluster, because they make every request need a login.
+        "users" => (create_users(servers, binary), &["data"]),
+        "backup" => (
+            back_up_and_export(servers, binary).await,
+            &["backup", "export", "followed", "encrypted", "backup.key"],
+        ),
+        "aged" => (age_and_stop(servers, binary).await, &["data"]),
+        "regions" => (regions::populate_and_stop(servers, binary).await, &["data"]),
+        _ => bail!("the archives are {ARCHIVES:?}"),
+    };
+    servers.kill();
+    pack(servers, &saved.with_context(|| servers.logs())?, files, output)
+}
+
+async fn age_and_stop(servers: &mut Servers, binary: &Path) -> Result<Value> {
+    let saved = aged::populate(servers, binary).await?;
+    servers.stop_all().await?;
+    let catalog = std::fs::read(servers.folder().join("data/local-1/data/CATALOG"))?;
+    ensure!(String::from_utf8_lossy(&catalog).contains("table_horizon"), "no drop is forgotten");
+    Ok(saved)
 }
 
 async fn create_rf3(servers: &Servers, binary: &Path) -> Result<()> {
-    register_function(binary, &servers.nodes[0])?;
+    register_functions(binary, &servers.nodes[0])?;
     create_schema(&servers.nodes, "rf3", 3).await?;
     servers.run(binary, "keyspace residency rf3 --in local")?;
     extend_schema(&servers.nodes, "rf3").await
@@ -83,6 +102,12 @@ fn create_users(servers: &mut Servers, binary: &Path) -> Result<Value> {
         servers.run(binary, &format!("token create admin --user admin --password={password}"))?;
     servers.token = token["token"].as_str().map(Into::into);
     let run = |words: &str| servers.run(binary, words);
+    // After so many revocations, the directory gives its later changes dots.
+    let roles = Vec::from_iter((0..256).map(|n| format!("read:k{n}"))).join(" ");
+    run("user create former")?;
+    for change in ["grant", "revoke", "grant", "revoke"] {
+        run(&format!("user {change} former {roles}"))?;
+    }
     let reader = run("user create reader --role read:redis.db0,write:redis")?;
     run("user revoke reader write:redis")?;
     run("user limit reader --requests-per-second 1000 --bytes-per-second 2000000")?;
@@ -90,6 +115,10 @@ fn create_users(servers: &mut Servers, binary: &Path) -> Result<Value> {
     run(&format!("token revoke {}", revoked["id"].as_str().context("no token id")?))?;
     let dropped = run("user create dropped --role read:redis")?;
     run("user drop dropped")?;
+    let login = format!("Authorization: Bearer {}", servers.token.as_deref().context("no token")?);
+    let export = rest(&servers.nodes[0], &format!("POST /v1/users/export\r\n{login}"), "{}")?;
+    let directory = export["directory"].as_str().context("no directory")?;
+    ensure!(directory.starts_with(r#"{"version":3,"#), "the directory has no dots: {directory}");
     Ok(json!({
         "token": servers.token,
         "limits": run("user limits")?,
@@ -141,17 +170,17 @@ async fn back_up_and_export(servers: &mut Servers, binary: &Path) -> Result<Valu
     Ok(saved)
 }
 
-/// Returns a stopped cluster that has restored the backup of a lost one, with a discarded write.
-async fn restore_into_a_replacement(binary: &Path) -> Result<Servers> {
-    let (mut lost, mut replacement) = (start(binary, "").await?, Servers::configure("", None)?);
-    formats::discard_a_write(&mut lost, binary).await.with_context(|| lost.logs())?;
-    lost.run(binary, &format!("backup create {}/backup", replacement.folder().display()))?;
-    lost.kill();
-    replacement.clock = lost.clock.take();
-    replacement.start(binary).await?;
-    replacement.run(binary, "restore backup")?;
-    replacement.stop_all().await?;
-    Ok(replacement)
+/// Replaces the cluster by a stopped one that has restored its backup, with a discarded write.
+async fn restore_into_a_replacement(servers: &mut Servers, binary: &Path) -> Result<Value> {
+    let mut replacement = Servers::configure("", None)?;
+    formats::discard_a_write(servers, binary).await?;
+    servers.run(binary, &format!("backup create {}/backup", replacement.folder().display()))?;
+    replacement.clock = servers.clock.take();
+    *servers = replacement;
+    servers.start(binary).await?;
+    servers.run(binary, "restore backup")?;
+    servers.stop_all().await?;
+    Ok(json!({}))
 }
 
 /// Writes the items and the key `mistake`, and then deletes that key. Returns a time in between.
@@ -212,7 +241,7 @@ async fn split_and_stop(servers: &mut Servers, binary: &Path) -> Result<Value> {
     .await?;
     let rates = rest(node, "GET /v1/rates", "")?;
     formats::store_receipts(node)?;
-    formats::fold_apart_and_stop(servers, binary).await?;
+    formats::diverge_and_stop(servers, binary).await?;
     Ok(json!({"watch_cursors": cursors, "tokens": tokens, "rates": rates}))
 }
 

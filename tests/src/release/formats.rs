@@ -1,5 +1,5 @@
-//! What 0.1.2 began to store and no single write produces: receipts, discarded writes, provisional
-//! folds with their renewals, and a backup's amendments. Everything is in the keyspace `rf3`.
+//! Stored state that no single write produces: receipts, discarded writes, long histories with their
+//! renewals, and a backup's amendments. Everything is in the keyspace `rf3`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -96,12 +96,28 @@ pub fn check_discarded(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Gives the first two nodes a provisional fold with a renewal, and the third a put that replaces some
-/// of the folded writes. All nodes stop before the two sides meet.
+/// Reads a key with at least 8 writes, given as `KEYSPACE/TABLE/KEY`, until every replica has folded it.
 ///
 /// # Errors
-/// A request fails, or nothing is folded.
-pub async fn fold_apart_and_stop(servers: &mut Servers, binary: &Path) -> Result<()> {
+/// A replica keeps the writes.
+pub async fn wait_for_fold(node: &Node, key: &str) -> Result<()> {
+    eventually("every replica has the folded value", async || {
+        let stored = rest(node, &format!("GET /v1/kv/{key}?consistency=ALL"), "")
+            .and_then(|_| rest(node, &format!("GET /v1/replicas/{key}"), ""))
+            .unwrap_or_default();
+        let is_folded = |it: &Value| it["values"].as_array().is_some_and(|it| it.len() < 8);
+        stored["replicas"].as_array().is_some_and(|replicas| replicas.iter().all(is_folded))
+    })
+    .await
+}
+
+/// Gives the first two nodes a long history with a renewal, and the third a put that replaces some of
+/// those writes. All nodes stop before the two sides meet. `d98e8a6d` stored the history as a
+/// provisional fold.
+///
+/// # Errors
+/// A request fails.
+pub async fn diverge_and_stop(servers: &mut Servers, binary: &Path) -> Result<()> {
     let node = &servers.nodes[0].clone();
     let add = |mut numbers: Range<u32>, level: &str| {
         let put = format!("PUT {FOLDED}?consistency={level}");
@@ -117,17 +133,15 @@ pub async fn fold_apart_and_stop(servers: &mut Servers, binary: &Path) -> Result
     add(KEPT, "QUORUM")?;
     let touch = json!({"key": "provisional", "expires": DEADLINE_MS});
     rest(node, "POST /v1/kv/rf3/union:touch", &touch.to_string())?;
-    let stored = rest(node, "GET /v1/replicas/rf3/union/provisional", "")?.to_string();
-    ensure!(stored.contains("[1,2,3,4,5,6,"), "no fold has both kinds of writes: {stored}");
     servers.stop(0).await?;
     servers.stop(1).await
 }
 
-/// Reads the key of [`fold_apart_and_stop`] from both sides.
+/// Reads the key of [`diverge_and_stop`] from both sides.
 ///
 /// # Errors
-/// The fold keeps the replaced writes, or has lost its renewal.
-pub fn check_fold(node: &Node) -> Result<()> {
+/// The key keeps the replaced writes, or has lost its renewal.
+pub fn check_diverged(node: &Node) -> Result<()> {
     let read = rest(node, &format!("GET {FOLDED}?consistency=ALL"), "")?;
     let wanted = Value::from_iter([0].into_iter().chain(KEPT)).to_string();
     let found = &read["values"][0];

@@ -141,6 +141,8 @@ pub(super) const ALL_ITEMS: &[Item] = &[
     item("item-index", "sorted", None, PutOwnedItem, QueryOwned, "1"),
     item("mixed-batch", "sorted", None, MixedBatch, GetMixedBatch, "1=a 5"),
     item("stream-copy", "typed", Some(Redis("XADD K2 1-1 f a")), Redis("COPY K2 K"), Stream, "1-1 f a"),
+    // Since 6d00cae0.
+    item("script-merge", "scripted", Some(Put(r#"["b"]"#)), Put(r#"["a"]"#), Get, r#"["a","b"]"#),
 ];
 
 /// Where an item is written or read.
@@ -360,23 +362,36 @@ async fn elements(node: &Node, table: &str, key: &str, level: &str) -> Result<St
     Ok(words.join(" "))
 }
 
-/// Registers the WebAssembly merge function that [`create_schema`] uses.
+/// The JavaScript merge function `names`: the sorted union of arrays of strings.
+pub const NAMES_SCRIPT: &str = r#"
+export const merge = (siblings) => [...new Set(siblings.flat())].sort();
+export const samples = [["a"], ["b", "c"], ["c"]];
+"#;
+
+/// Registers the merge functions that [`create_schema`] and [`extend_schema`] use, with their limits.
 ///
 /// # Errors
-/// The cluster refuses the module.
-pub fn register_function(binary: &std::path::Path, node: &Node) -> Result<()> {
-    let module = tempfile::Builder::new().suffix(".wat").tempfile()?;
-    std::fs::write(&module, include_str!("../../../examples/merge/ledger.wat"))?;
-    let output = std::process::Command::new(binary)
-        .args(["merge", "register", "--timeout", "1m", "--address", &node.grpc, "ledger"])
-        .arg(module.path())
-        .args(["--min-fuel-millions", "200"])
-        .output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+/// The cluster refuses a function.
+pub fn register_functions(binary: &std::path::Path, node: &Node) -> Result<()> {
+    let ledger = include_str!("../../../examples/merge/ledger.wat");
+    for (name, suffix, source, options) in [
+        ("ledger", ".wat", ledger, "--min-fuel-millions 200"),
+        ("names", ".js", NAMES_SCRIPT, "--min-fuel-millions 200 --only-samples --cases 10"),
+    ] {
+        let module = tempfile::Builder::new().suffix(suffix).tempfile()?;
+        std::fs::write(&module, source)?;
+        let output = std::process::Command::new(binary)
+            .args(["merge", "register", "--timeout", "1m", "--address", &node.grpc, name])
+            .arg(module.path())
+            .args(options.split(' '))
+            .output()?;
+        ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+    }
     Ok(())
 }
 
-/// Adds to [`create_schema`] what the items of later releases need: blob files, sort keys and indexes.
+/// Adds to [`create_schema`] what the items of later releases need: blob files, sort keys, indexes and
+/// a JavaScript merge function.
 ///
 /// # Errors
 /// The cluster refuses a change.
@@ -396,8 +411,10 @@ pub async fn extend_schema(nodes: &[Node], keyspace: &str) -> Result<()> {
     for (table, options) in [
         ("indexed", json!({"policy": "siblings"})),
         ("indexed_merged", json!({"merge": {"function": "deep-merge-json", "on_fault": "error"}})),
+        ("scripted", json!({"merge": {"function": "names", "on_fault": "error"}})),
     ] {
         post("tables", json!({"name": name(table), "options": options}))?;
+        probes.push(format!("kv/{keyspace}/{table}"));
     }
     for (table, index, field) in [
         ("indexed", "by_owner", "owner"),

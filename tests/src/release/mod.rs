@@ -1,8 +1,10 @@
 //! Support for the tests that keep this build compatible with a release; see `tests/release/README.md`.
 
+pub mod aged;
 pub mod formats;
 pub mod items;
 mod load;
+pub mod regions;
 mod rest;
 mod servers;
 pub mod tokens;
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 pub use load::Load;
 pub use rest::{metric, rest, values};
-pub use servers::{FakeClock, Servers, free_address};
+pub use servers::{FakeClock, Servers, Topology, free_address};
 
 /// When the fixture generator's clock starts, in Unix seconds (2025-01-01). A fixed date in the past
 /// keeps the fixture's timestamps behind the clock of every machine that opens it.
@@ -38,10 +40,12 @@ impl Release {
     pub const SECOND: Self = Self { commit: "0bb8e917", items: 37 };
     /// The release without receipts, discarded writes, provisional folds, rate limits and residency.
     pub const THIRD: Self = Self { commit: "8f4189db", items: 52 };
+    /// The release without JavaScript, summaries, fold marks, the due index and forgotten removals.
+    pub const FOURTH: Self = Self { commit: "d98e8a6d", items: 57 };
     /// The newest release, from which a cluster upgrades node by node.
-    pub const LATEST: Self = Self { commit: "d98e8a6d", items: 57 };
+    pub const LATEST: Self = Self { commit: "6d00cae0", items: 58 };
     /// Every release, oldest first.
-    pub const ALL: [Self; 4] = [Self::FIRST, Self::SECOND, Self::THIRD, Self::LATEST];
+    pub const ALL: [Self; 5] = [Self::FIRST, Self::SECOND, Self::THIRD, Self::FOURTH, Self::LATEST];
 
     /// Whether it is `other` or a later release.
     #[must_use]
@@ -60,10 +64,4 @@ impl Release {
     pub fn file(self, name: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("release").join(self.commit).join(name)
     }
-}
-
-/// The path of a file that was recorded from the first release.
-#[must_use]
-pub fn frozen(file: &str) -> PathBuf {
-    Release::FIRST.file(file)
 }

@@ -1,4 +1,4 @@
-//! Three `meridian server` processes, each of which can run a different binary.
+//! A cluster of `meridian server` processes, each of which can run a different binary.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -36,7 +36,50 @@ impl FakeClock {
     }
 }
 
-/// A three-node cluster that is configured with the release's key names.
+/// The nodes of a cluster.
+#[derive(Clone, Copy)]
+pub enum Topology {
+    /// `local-1`.
+    OneNode,
+    /// `local-1` to `local-3`.
+    ThreeNodes,
+    /// `east-1` and `west-1`.
+    TwoDatacenters,
+}
+
+const TWO_DATACENTERS: &str = "
+name = 'two-datacenters'
+about = 'two datacenters with one node each'
+replication = { east = 1, west = 1 }
+datacenters = [
+    { name = 'east', nodes = [{ name = 'east-1', rack = 'a' }] },
+    { name = 'west', nodes = [{ name = 'west-1', rack = 'a' }] },
+]
+";
+
+impl Topology {
+    const fn names(self) -> &'static [&'static str] {
+        match self {
+            Self::OneNode => &["local-1"],
+            Self::ThreeNodes => &["local-1", "local-2", "local-3"],
+            Self::TwoDatacenters => &["east-1", "west-1"],
+        }
+    }
+
+    /// The value of `cluster.topology` for nodes that run in `folder`.
+    fn setting(self, folder: &Path) -> Result<&'static str> {
+        Ok(match self {
+            Self::OneNode => "one-node",
+            Self::ThreeNodes => "three-node",
+            Self::TwoDatacenters => {
+                fs::write(folder.join("topology.toml"), TWO_DATACENTERS)?;
+                "topology.toml"
+            }
+        })
+    }
+}
+
+/// A cluster whose nodes a test starts and stops one by one.
 pub struct Servers {
     /// The nodes, whether they are running or not.
     pub nodes: Vec<Node>,
@@ -44,37 +87,52 @@ pub struct Servers {
     pub token: Option<String>,
     /// The clock of the processes that start from now on, unless it is the real one.
     pub clock: Option<FakeClock>,
-    processes: [Option<Child>; 3],
+    processes: Vec<Option<Child>>,
     folder: TempDir,
 }
 
 impl Servers {
+    /// As [`Self::with_topology`], for three nodes.
+    ///
+    /// # Errors
+    /// As [`Self::with_topology`].
+    pub fn configure(settings: &str, clock: Option<FakeClock>) -> Result<Self> {
+        Self::with_topology(Topology::ThreeNodes, settings, clock)
+    }
+
     /// Configures the nodes on free ports without starting them. `settings` are TOML lines with dotted
     /// keys. A node's data directory is `data/<name>` in [`Self::folder`].
     ///
     /// # Errors
     /// No port is free, or the files cannot be written.
-    pub fn configure(settings: &str, clock: Option<FakeClock>) -> Result<Self> {
+    pub fn with_topology(
+        topology: Topology,
+        settings: &str,
+        clock: Option<FakeClock>,
+    ) -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let links = [free_address()?, free_address()?, free_address()?];
-        let [one, two, three] = &links;
+        let (names, topology) = (topology.names(), topology.setting(folder.path())?);
+        let links = names.iter().map(|_| free_address()).collect::<Result<Vec<_>>>()?;
+        let peers = names.iter().zip(&links).map(|(name, link)| format!("{name} = '{link}'"));
+        let peers = Vec::from_iter(peers).join(", ");
         let mut nodes = Vec::new();
-        for (listen, number) in links.iter().zip(1..) {
-            let name = format!("local-{number}");
+        for (&name, listen) in names.iter().zip(&links) {
             let (resp, rest, grpc) = (free_address()?, free_address()?, free_address()?);
             let config = format!(
                 "node = {{ name = '{name}', data_dir = 'data/{name}' }}\n\
-                 cluster = {{ shape = 'three-node', secret = 'release compatibility tests' }}\n\
+                 cluster = {{ shape = '{topology}', secret = 'release compatibility tests' }}\n\
                  doors = {{ resp = '{resp}', rest = '{rest}', grpc = '{grpc}' }}\n\
-                 peers = {{ local-1 = '{one}', local-2 = '{two}', local-3 = '{three}' }}\n\
+                 peers = {{ {peers} }}\n\
                  links.listen = '{listen}'\n\
                  replication.request_timeout_ms = 30000\n\
                  {settings}\n"
             );
             fs::write(folder.path().join(format!("{name}.toml")), config)?;
-            nodes.push(Node { name, datacenter: "local".to_owned(), resp, rest, grpc });
+            let datacenter = name.split_once('-').context("no datacenter")?.0.to_owned();
+            nodes.push(Node { name: name.to_owned(), datacenter, resp, rest, grpc });
         }
-        Ok(Self { nodes, token: None, processes: Default::default(), clock, folder })
+        let processes = nodes.iter().map(|_| None).collect();
+        Ok(Self { nodes, token: None, processes, clock, folder })
     }
 
     /// The temporary directory with the configuration files, logs and data.

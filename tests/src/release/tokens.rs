@@ -3,9 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::formats::wait_for_fold;
 use super::items::redis;
 use super::{rest, values};
-use crate::{Node, eventually};
+use crate::Node;
 
 const PARTITION: &str = "/v1/items/rf3/sorted_siblings/paged?consistency=ALL";
 const FOLDED: &str = "/v1/kv/rf3/union/folded?consistency=ALL";
@@ -49,21 +50,13 @@ pub async fn issue(node: &Node) -> Result<Value> {
 }
 
 async fn context_before_a_fold(node: &Node) -> Result<Value> {
-    // The releases that refuse this setting fold after 10 s anyway.
     let short = json!({"table": "rf3.union", "set": {"history": "10s"}});
-    rest(node, "POST /v1/table-settings/alter", &short.to_string()).ok();
+    rest(node, "POST /v1/table-settings/alter", &short.to_string())?;
     for number in 0..8 {
         rest(node, &format!("PUT {FOLDED}"), &format!("[{number}]"))?;
     }
     let context = rest(node, &format!("GET {FOLDED}"), "")?["context"].take();
-    eventually("every replica has the folded value", async || {
-        let stored = rest(node, &format!("GET {FOLDED}"), "")
-            .and_then(|_| rest(node, "GET /v1/replicas/rf3/union/folded", ""))
-            .unwrap_or_default();
-        let is_folded = |it: &Value| it["values"].as_array().is_some_and(|it| it.len() < 8);
-        stored["replicas"].as_array().is_some_and(|replicas| replicas.iter().all(is_folded))
-    })
-    .await?;
+    wait_for_fold(node, "rf3/union/folded").await?;
     Ok(context)
 }
 

@@ -59,7 +59,6 @@ mod regions;
 mod release_backup;
 mod release_data;
 mod release_protocol;
-mod release_surface;
 mod removed;
 mod replica_metrics;
 mod running;

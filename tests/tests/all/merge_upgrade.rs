@@ -1,24 +1,30 @@
-//! Folding and built-in functions during an upgrade from the previous release.
+//! Folding and merge functions during an upgrade from the previous release.
 
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
+use meridian_tests::release::formats::wait_for_fold;
+use meridian_tests::release::items::NAMES_SCRIPT;
 use meridian_tests::release::{Servers, rest, values};
 use meridian_tests::{Node, binary, older_binary};
-use serde_json::json;
+use serde_json::Value;
 
 const KEY: &str = "/v1/kv/app/tags/key";
+
+fn names(numbers: Range<u32>) -> String {
+    Value::from_iter(numbers.map(|n| format!("{n:03}"))).to_string()
+}
 
 /// Writes each number without a context, through the nodes in turn.
 fn add(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
     numbers.zip(nodes.iter().cycle()).try_for_each(|(number, node)| {
-        rest(node, &format!("PUT {KEY}?consistency=ALL"), &format!("[{number}]")).map(drop)
+        rest(node, &format!("PUT {KEY}?consistency=ALL"), &names(number..number + 1)).map(drop)
     })
 }
 
 /// Every node reads exactly these numbers.
-fn expect_values(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
-    let wanted = json!(Vec::from_iter(numbers)).to_string();
+fn expect(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
+    let wanted = names(numbers);
     for node in nodes {
         for level in ["ONE", "ALL"] {
             let read = values(node, &format!("GET {KEY}?consistency={level}"))?;
@@ -28,21 +34,14 @@ fn expect_values(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
     Ok(())
 }
 
-/// As [`expect_values`], and no row has more values than the previous release allows.
-fn expect(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
-    expect_values(nodes, numbers)?;
-    let stored = rest(&nodes[0], "GET /v1/replicas/app/tags/key", "")?;
-    for replica in stored["replicas"].as_array().context("no replicas")? {
-        ensure!(replica["values"].as_array().is_some_and(|it| it.len() < 500), "{replica}");
-    }
-    Ok(())
+fn read_context(node: &Node) -> Result<String> {
+    let read = rest(node, &format!("GET {KEY}?consistency=ALL"), "")?;
+    Ok(read["context"].as_str().context("no context")?.to_owned())
 }
 
-fn replace(reader: &Node, writer: &Node, number: u32) -> Result<()> {
-    let read = rest(reader, &format!("GET {KEY}?consistency=ALL"), "")?;
-    let context = read["context"].as_str().context("no context")?;
+fn replace(node: &Node, context: &str, number: u32) -> Result<()> {
     let request = format!("PUT {KEY}?consistency=ALL\r\nMeridian-Context: {context}");
-    rest(writer, &request, &format!("[{number}]")).map(drop)
+    rest(node, &request, &names(number..number + 1)).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,44 +50,43 @@ async fn both_versions_use_each_others_folds_and_functions() -> Result<()> {
     let mut servers = Servers::configure("", None)?;
     let nodes = servers.nodes.clone();
     servers.start(&older).await?;
-    servers.run(&older, "table create app.tags --policy merge:union-json")?;
+    std::fs::write(servers.folder().join("names.js"), NAMES_SCRIPT)?;
     std::fs::write(servers.folder().join("rules.json"), r#"{"*": "max"}"#)?;
+    servers.run(&older, "merge register names names.js --only-samples --cases 10")?;
     servers.run(&older, "merge register automerge rules.json")?;
+    servers.run(&older, "table create app.tags --policy merge:names --set history=10s")?;
+
+    // Each context is read before its fold, so only the fold's record shows that it covers the value.
+    add(&nodes, 0..10)?;
+    let context = read_context(&nodes[1])?;
+    wait_for_fold(&nodes[1], "app/tags/key").await?;
     servers.stop(0).await?;
     servers.start(&newer).await?;
+    expect(&nodes, 0..10)?;
+    replace(&nodes[0], &context, 10)?;
+    expect(&nodes, 10..11)?;
 
-    // Without a node of the previous release, all these writes stay in the history.
-    let expect = if older == newer { expect_values } else { expect };
-    add(&nodes[..1], 0..700)?;
-    expect(&nodes, 0..700)?;
-    replace(&nodes[1], &nodes[2], 700)?;
-    add(&nodes[1..], 701..1000)?;
-    expect(&nodes, 700..1000)?;
-    replace(&nodes[1], &nodes[0], 1000)?;
-    add(&nodes, 1001..1300)?;
-    expect(&nodes, 1000..1300)?;
+    add(&nodes[..1], 11..20)?;
+    let context = read_context(&nodes[0])?;
+    wait_for_fold(&nodes[0], "app/tags/key").await?;
+    expect(&nodes, 10..20)?;
+    replace(&nodes[2], &context, 20)?;
+    // A history this long is read through the replicas' summaries.
+    add(&nodes, 21..200)?;
+    expect(&nodes, 20..200)?;
 
     servers.run(&newer, "table create app.notes --policy merge:yjs")?;
     rest(&nodes[0], "DELETE /v1/tables/app.notes", "")?;
     registered_functions_hide_builtins(&servers)?;
-    let script = "export const samples = [1, 2]; export const merge = (all) => Math.max(...all);";
-    std::fs::write(servers.folder().join("most.js"), script)?;
-    let register = "merge register most most.js --cases 10";
-    if older != newer {
-        for node in &nodes[..2] {
-            let output =
-                servers.command(&newer, register)?.env("MERIDIAN_ADDRESS", &node.grpc).output()?;
-            let errors = String::from_utf8_lossy(&output.stderr);
-            ensure!(errors.contains("JavaScript needs version 0.1.3"), "{}: {errors}", node.name);
-        }
-    }
+    servers.run(&newer, "merge register newer names.js --only-samples --cases 10")?;
+    servers.run(&newer, "table alter app.tags --merge newer")?;
+    expect(&nodes, 20..200)?;
     for index in 1..nodes.len() {
         servers.stop(index).await?;
         servers.start(&newer).await?;
     }
-    add(&nodes, 1300..1600)?;
-    servers.run(&newer, register)?;
-    expect_values(&nodes, 1000..1600)
+    add(&nodes, 200..300)?;
+    expect(&nodes, 20..300)
 }
 
 /// `0bb8e917` had no built-ins with these names, so its users may have registered them.

@@ -27,7 +27,7 @@ async fn check_tables(release: Release, node: &Node, keyspace: &str, saved: &Val
     if release.is_at_least(Release::THIRD) {
         indexed.extend(["indexed", "indexed_merged"]);
     }
-    if release == Release::LATEST {
+    if release.is_at_least(Release::FOURTH) {
         indexed.push("sorted");
         formats::check_large_keys(node, keyspace)?;
     }
@@ -66,7 +66,7 @@ fn check_users(node: &Node, saved: &Value) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_users_keep_their_credentials_and_roles() -> Result<()> {
-    for release in [Release::SECOND, Release::THIRD, Release::LATEST] {
+    for release in Release::ALL.into_iter().filter(|it| it.is_at_least(Release::SECOND)) {
         let (mut servers, saved) = unpack_from(&release.file("users.tar.gz"), "", None)?;
         servers.token = saved["token"].as_str().map(Into::into);
         servers.start(&binary()?).await?;
@@ -89,16 +89,30 @@ async fn backups_recovery_points_and_exports_of_8f4189db_are_restored() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_recovery_points_and_exports_of_d98e8a6d_are_restored() -> Result<()> {
+    restore_everything(Release::FOURTH).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_recovery_points_and_exports_of_6d00cae0_are_restored() -> Result<()> {
     restore_everything(Release::LATEST).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_by_d98e8a6d_keeps_its_receipt_and_its_discarded_writes() -> Result<()> {
+    continue_after_a_restore(Release::FOURTH).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_by_6d00cae0_keeps_its_receipt_and_its_discarded_writes() -> Result<()> {
+    continue_after_a_restore(Release::LATEST).await
+}
+
+async fn continue_after_a_restore(release: Release) -> Result<()> {
     // By the real clock, the discarded write has expired.
     let Some(clock) = FakeClock::starting_at(FIXTURE_TIME + 600) else {
         return meridian_tests::skip("the restore of a release", "faketime is not installed");
     };
-    let (mut servers, _) = unpack_from(&Release::LATEST.file("restored.tar.gz"), "", Some(clock))?;
+    let (mut servers, _) = unpack_from(&release.file("restored.tar.gz"), "", Some(clock))?;
     let (binary, node) = (&binary()?, &servers.nodes[0].clone());
     servers.start(binary).await?;
     formats::check_discarded(node)?;
@@ -121,7 +135,7 @@ async fn restore_everything(release: Release) -> Result<()> {
     let node = &cluster.nodes()?[0];
     run(&files, node, "restore backup --skip-users")?;
     check_tables(release, node, "rf3", &saved).await?;
-    if release == Release::LATEST {
+    if release.is_at_least(Release::FOURTH) {
         assert_eq!(rest(node, "GET /v1/residency", "")?["keyspaces"][0]["keyspace"], "rf3");
     }
 

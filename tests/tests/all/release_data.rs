@@ -9,8 +9,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use meridian_client::{Watch, WatchEvent, WatchedKeys, WatchedState, Watcher};
 use meridian_tests::release::items::{Target, redis};
 use meridian_tests::release::{
-    FIXTURE_TIME, FakeClock, PENDING_KEYS, PIECE_VALUE_BYTES, Release, Servers, formats, frozen,
-    metric, rest, tokens, values,
+    FIXTURE_TIME, FakeClock, PENDING_KEYS, PIECE_VALUE_BYTES, Release, Servers, Topology, aged,
+    formats, metric, regions, rest, tokens, values,
 };
 use meridian_tests::sockets::http;
 use meridian_tests::{Node, PATIENCE, binary, eventually};
@@ -50,12 +50,13 @@ fixtures! {
     of_0bb8e917: (Release::SECOND, "data.tar.gz"),
     of_0bb8e917_after_a_split: (Release::SECOND, "split.tar.gz"),
     of_8f4189db: (Release::THIRD, "data.tar.gz"),
-    of_d98e8a6d: (Release::LATEST, "data.tar.gz"),
+    of_d98e8a6d: (Release::FOURTH, "data.tar.gz"),
+    of_6d00cae0: (Release::LATEST, "data.tar.gz"),
 }
 
 /// Unpacks the data of the first release.
 pub(crate) fn unpack(settings: &str, clock: Option<FakeClock>) -> Result<(Servers, Value)> {
-    unpack_from(&frozen("data.tar.gz"), settings, clock)
+    unpack_from(&Release::FIRST.file("data.tar.gz"), settings, clock)
 }
 
 /// Unpacks an archive; also returns what the generator's client saved.
@@ -65,11 +66,15 @@ pub(crate) fn unpack_from(
     clock: Option<FakeClock>,
 ) -> Result<(Servers, Value)> {
     let servers = Servers::configure(settings, clock)?;
+    let saved = unpack_into(&servers, archive)?;
+    Ok((servers, saved))
+}
+
+fn unpack_into(servers: &Servers, archive: &Path) -> Result<Value> {
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(archive).current_dir(servers.folder());
     ensure!(tar.status()?.success(), "cannot unpack the fixture");
-    let saved = serde_json::from_slice(&std::fs::read(servers.folder().join("saved.json"))?)?;
-    Ok((servers, saved))
+    Ok(serde_json::from_slice(&std::fs::read(servers.folder().join("saved.json"))?)?)
 }
 
 /// Whether `new` equals `old` except for added object fields.
@@ -254,7 +259,31 @@ async fn clients_continue_after_a_clean_shutdown_of_8f4189db() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_continue_after_a_clean_shutdown_of_d98e8a6d() -> Result<()> {
+    clients_continue(Release::FOURTH).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_continue_after_a_clean_shutdown_of_6d00cae0() -> Result<()> {
     clients_continue(Release::LATEST).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_used_node_of_6d00cae0_keeps_its_tables_folds_and_deadlines() -> Result<()> {
+    let mut servers = Servers::with_topology(Topology::OneNode, aged::SETTINGS, None)?;
+    let saved = unpack_into(&servers, &Release::LATEST.file("aged.tar.gz"))?;
+    servers.start(&binary()?).await?;
+    aged::check(&servers, &binary()?, &saved).await.with_context(|| servers.logs())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_datacenter_of_6d00cae0_remembers_what_it_knew_of_another() -> Result<()> {
+    // By the real clock, the receipt has expired.
+    let Some(clock) = FakeClock::starting_at(FIXTURE_TIME + 300) else {
+        return meridian_tests::skip("the datacenters of a release", "faketime is not installed");
+    };
+    let mut servers = Servers::with_topology(Topology::TwoDatacenters, "", Some(clock))?;
+    let saved = unpack_into(&servers, &Release::LATEST.file("regions.tar.gz"))?;
+    regions::start_and_check(&mut servers, &binary()?, &saved).await.with_context(|| servers.logs())
 }
 
 async fn clients_continue(release: Release) -> Result<()> {
@@ -270,10 +299,10 @@ async fn clients_continue(release: Release) -> Result<()> {
         item.check(Target { node, keyspace: "rf3", prefix: "flushed" }, "ALL").await?;
     }
     tokens::redeem(&servers.nodes[2], &saved["tokens"])?;
-    if release == Release::LATEST {
+    if release.is_at_least(Release::FOURTH) {
         formats::check_receipts(&servers.nodes[1])?;
         formats::check_discarded(node)?;
-        formats::check_fold(node)?;
+        formats::check_diverged(node)?;
     }
     let rates = rest(node, "GET /v1/rates", "")?;
     assert_eq!(rates["rates"]["streaming_mb"], saved["rates"]["rates"]["streaming_mb"]);

@@ -1,80 +1,128 @@
-//! This build understands the internode messages of the latest release, and encodes them in the same
-//! way (`tests/release/README.md`).
+//! This build keeps the gRPC fields and the internode messages of the releases that it talks to
+//! (`tests/release/README.md`).
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use meridian_service::AdminCall;
 use meridian_tests::release::Release;
 use meridian_wire::replica::{
-    self, BatchItem, BatchWriter, OperationMessage, PeerMessage, RingFrame, annex,
+    self, BatchItem, BatchWriter, OperationBody, OperationMessage, PeerCall, PeerMessage,
+    RingFrame, annex,
 };
 use meridian_wire::v1;
 use prost::Message;
+use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-use crate::release_surface::entries;
+/// The internode protocols that this build speaks, each with the release that recorded it.
+const PROTOCOLS: [(u32, Release); 2] = [(5, Release::FOURTH), (6, Release::LATEST)];
 
-/// Replacements in the release's text, for Rust names that have changed or gone since.
-const RENAMED: &[(&str, &str)] = &[
-    ("program: Requests(", "program: Keys("),
-    // The commands of a program have the same values in another order.
-    (
-        r#"Keys([Put(Put { table: TableName { full: "geo.cities", dot: 3 }, item: PutItem { key: b"key", value: Some(b"b"), expiry: Keep, context: Some(b"\x01\0"), write_id: None }, condition: None, consistency: EachQuorum, with_context: false })])"#,
-        r#"Keys([Value(ValueCommand { table: TableName { full: "geo.cities", dot: 3 }, key: b"key", level: EachQuorum, action: Put { value: b"b", expiry: Keep }, condition: None, context: Some(b"\x01\0"), with_context: false, write_id: None })])"#,
-    ),
-    (
-        r#"Keys([Delete(Delete { table: TableName { full: "geo.cities", dot: 3 }, key: b"k", context: Some(b"\x01\0"), write_id: Some(WriteId(01020304-0506-0708-090a-0b0c0d0e0f10)), consistency: All, report_existed: true })])"#,
-        r#"Keys([Value(ValueCommand { table: TableName { full: "geo.cities", dot: 3 }, key: b"k", level: All, action: Delete { reports_existed: true }, context: Some(b"\x01\0"), write_id: Some(WriteId(01020304-0506-0708-090a-0b0c0d0e0f10)) })])"#,
-    ),
-];
+/// The entries of a recorded list, without its comments.
+fn entries(release: Release, file: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(release.file(file)).unwrap();
+    let lines: Vec<_> = text.lines().filter(|it| !it.starts_with('#')).map(Into::into).collect();
+    assert!(!lines.is_empty(), "{file} is empty");
+    lines
+}
 
-/// Decodes a message; returns its `Debug` text and its new encoding.
-fn recode(kind: &str, bytes: Bytes) -> Result<(String, Bytes)> {
+fn list_types(
+    scope: &str,
+    messages: &[DescriptorProto],
+    enums: &[EnumDescriptorProto],
+    lines: &mut BTreeSet<String>,
+) {
+    for definition in enums {
+        for value in &definition.value {
+            let (name, number) = (value.name(), value.number());
+            lines.insert(format!("enum {scope}{}.{name} {number}", definition.name()));
+        }
+    }
+    for message in messages {
+        let scope = format!("{scope}{}.", message.name());
+        for field in &message.field {
+            let kind = field.type_name.clone().unwrap_or_else(|| format!("{:?}", field.r#type()));
+            let (name, number, label) = (field.name(), field.number(), field.label());
+            lines.insert(format!("field {scope}{name} {number} {label:?} {kind}"));
+        }
+        list_types(&scope, &message.nested_type, &message.enum_type, lines);
+    }
+}
+
+#[test]
+fn rpcs_and_messages_keep_their_names_numbers_and_types() -> Result<()> {
+    let mut current = BTreeSet::new();
+    for file in FileDescriptorSet::decode(meridian_wire::FILE_DESCRIPTOR_SET)?.file {
+        list_types("", &file.message_type, &file.enum_type, &mut current);
+        for service in &file.service {
+            for rpc in &service.method {
+                let path = format!("/{}.{}/{}", file.package(), service.name(), rpc.name());
+                current.insert(format!("rpc {path} {} {}", rpc.input_type(), rpc.output_type()));
+            }
+        }
+    }
+    let mut missing = entries(Release::LATEST, "grpc.txt");
+    missing.extend(PROTOCOLS.iter().flat_map(|(_, release)| entries(*release, "internode.txt")));
+    missing.retain(|line| !current.contains(line));
+    ensure!(missing.is_empty(), "changed or removed: {missing:#?}");
+    Ok(())
+}
+
+/// Decodes a message to the types that a node works with, and encodes it again.
+fn recode(protocol: u32, kind: &str, bytes: Bytes) -> Result<Bytes> {
     macro_rules! protobuf {
         ($($name:ident)*) => {
             match kind {
-                $(stringify!($name) => {
-                    let message = v1::$name::decode(bytes)?;
-                    (format!("{message:?}"), message.encode_to_vec().into())
-                })*
+                $(stringify!($name) => v1::$name::decode(bytes)?.encode_to_vec().into(),)*
                 _ => bail!("unknown kind of message"),
             }
         };
     }
     Ok(match kind {
-        "PeerMessage" => {
-            let message = PeerMessage::decode(bytes)?;
-            (format!("{message:?}"), message.encode())
-        }
+        "PeerMessage" => PeerMessage::decode(bytes)?.encode(),
         "Entry" => {
-            let message = PeerMessage::decode(bytes)?;
-            (format!("{message:?}"), message.encode_entry())
+            let mark = replica::mark_of(&bytes);
+            let entry = PeerMessage::decode(bytes)?.encode_entry_for(protocol);
+            mark.into_iter().fold(entry, replica::with_mark)
+        }
+        "EntryWithHolder" => {
+            let holder = annex::holder_of(&bytes).context("no holder")?;
+            annex::with_holder(&PeerMessage::decode(bytes)?, holder)
+        }
+        "EntryWithWork" => {
+            let work = annex::work_of(&bytes).context("no work")?;
+            annex::with_work(&PeerMessage::decode(bytes)?, work)
         }
         "Batch" => {
             let (mut items, mut writer) = (Vec::new(), BatchWriter::default());
             BatchItem::each(&bytes, |item| items.push(item))?;
-            let messages = items.iter().map(BatchItem::decode).collect::<Result<Vec<_>, _>>()?;
-            messages.iter().for_each(|message| writer.push(&message.encode_entry()));
-            (format!("{messages:?}"), writer.finish())
+            for item in items {
+                writer.push(&item.decode()?.encode_entry_for(protocol));
+            }
+            writer.finish()
         }
         "PeerAnnex" => {
             let span = annex::span_of(&bytes).context("no span")?;
             let failure = annex::merge_failure_of(&bytes).context("no merge failure")?;
-            let encoded = annex::with_merge_failure(&annex::with_span(&[], span), &failure);
-            (format!("{span:?} {failure:?}"), encoded)
+            annex::with_merge_failure(&annex::with_span(&[], span), &failure)
+        }
+        "PartialContext" => {
+            let report = annex::partial_context_of(&bytes).context("no partial context")?;
+            annex::with_partial_context(&[], &report)
         }
         "OperationMessage" => {
-            let message = OperationMessage::decode(bytes).context("not an operation")?;
-            (format!("{message:?}"), message.encode())
+            let mut message = OperationMessage::decode(bytes).context("not an operation")?;
+            if let OperationBody::Call(call) = &mut message.body {
+                let again = AdminCall::from(PeerCall::try_from(call.clone())?);
+                (call.operation, call.request) = (again.operation, again.request);
+            }
+            message.encode()
         }
-        "RingFrame" => {
-            let frame = RingFrame::decode(bytes);
-            (format!("{frame:?}"), frame.encode())
-        }
-        "VoteRecord" => {
-            let record = replica::decode_vote_record(&bytes)?;
-            (format!("{record:?}"), replica::encode_vote_record(&record))
-        }
+        "RingFrame" => RingFrame::decode(bytes).encode(),
+        "VoteRecord" => replica::encode_vote_record(&replica::decode_vote_record(&bytes)?),
+        "ReachedRecord" => replica::encode_reached(&replica::decode_reached(&bytes)?).into(),
         _ => protobuf!(
             LinkUp LinkDown LinkProfile DiscoveryEnvelope DiscoveryRequest DiscoveryResponse
             StoredMembers ReadIndexRequest ReadIndexResponse IndexCursor WaitLineRequest
@@ -84,28 +132,22 @@ fn recode(kind: &str, bytes: Bytes) -> Result<(String, Bytes)> {
     })
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split([' ', ',', '(', ')', '[', ']', '{', '}']).filter(|word| !word.is_empty())
-}
-
-fn check(line: &str) -> Result<()> {
-    let [kind, encoded, meaning] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+fn check(protocol: u32, line: &str) -> Result<()> {
+    let [kind, encoded, ..] = line.split(' ').collect::<Vec<_>>()[..] else {
         bail!("malformed line");
     };
-    let (decoded, again) = recode(kind, STANDARD.decode(encoded)?.into())?;
-    let meaning =
-        RENAMED.iter().fold(meaning.to_owned(), |text, (old, new)| text.replace(old, new));
-    // Today's types may have more fields.
-    let mut found = words(&decoded);
-    ensure!(words(&meaning).all(|word| found.any(|it| it == word)), "is decoded as {decoded}");
-    ensure!(STANDARD.encode(&again) == encoded, "is encoded as {}", STANDARD.encode(&again));
+    let again = STANDARD.encode(recode(protocol, kind, STANDARD.decode(encoded)?.into())?);
+    ensure!(again == encoded, "is encoded as {again}");
     Ok(())
 }
 
 #[test]
-fn internode_messages_keep_their_bytes_and_their_meaning() {
-    let failure = |line: &String| Some(format!("{line}\n{:#}\n\n", check(line).err()?));
-    let failures =
-        String::from_iter(entries(Release::LATEST, "messages.txt").iter().filter_map(failure));
-    assert!(failures.is_empty(), "{failures}");
+fn internode_messages_keep_their_bytes() {
+    for (protocol, release) in PROTOCOLS {
+        let failure =
+            |line: &String| Some(format!("{line}\n{:#}\n\n", check(protocol, line).err()?));
+        let failures =
+            String::from_iter(entries(release, "messages.txt").iter().filter_map(failure));
+        assert!(failures.is_empty(), "protocol {protocol}:\n{failures}");
+    }
 }

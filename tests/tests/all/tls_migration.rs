@@ -5,7 +5,7 @@ use std::io::{Write, stdout};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use meridian_tests::release::items::register_function;
+use meridian_tests::release::items::register_functions;
 use meridian_tests::release::{Load, Servers};
 use meridian_tests::sockets::resp;
 use meridian_tests::{Node, binary, older_binary};
@@ -84,7 +84,7 @@ async fn migrate(servers: &mut Servers) -> Result<()> {
         }
     }
     servers.start(&older_binary()?).await?;
-    register_function(&older_binary()?, &direct[0])?;
+    register_functions(&older_binary()?, &direct[0])?;
     let load = Load::start(&servers.nodes, "load").await?;
     load.wait_for_every_item().await?;
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use meridian_client::operations::FlushRequest;
 use meridian_client::{Client, ClientOptions, Table, Watch, WatchedKeys};
-use meridian_tests::release::items::{create_schema, extend_schema, register_function};
+use meridian_tests::release::items::{create_schema, extend_schema, register_functions};
 use meridian_tests::release::{Load, Servers, rest, tokens, values};
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
@@ -109,7 +109,7 @@ async fn a_rolling_upgrade_under_load_keeps_every_acknowledged_write() -> Result
 async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
     let (older, newer, nodes) = (older_binary()?, binary()?, servers.nodes.clone());
     servers.start(&older).await?;
-    register_function(&older, &nodes[0])?;
+    register_functions(&older, &nodes[0])?;
     let mut load = Load::start(&nodes, "load").await?;
     load.wait_for_every_item().await?;
     for (index, node) in nodes.iter().enumerate() {
@@ -148,7 +148,7 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
         watcher.next().await?;
         watchers.push(watcher);
     }
-    register_function(&older, &nodes[0])?;
+    register_functions(&older, &nodes[0])?;
     create_schema(&nodes, "rf3", 3).await?;
     // The last node keeps the older version.
     for index in 0..2 {

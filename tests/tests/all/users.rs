@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use meridian_tests::release::frozen;
 use meridian_tests::sockets::{Resp, http, resp};
 use meridian_tests::{Cluster, Node, eventually};
 use serde_json::{Value, json};
@@ -57,9 +56,9 @@ async fn roles_apply_in_every_protocol_and_admin_actions_are_audited() -> Result
     let ann = ("ann", password.as_str());
     check_redis_roles(node, ann)?;
 
-    for line in std::fs::read_to_string(frozen("routes.txt"))?.lines().skip(1) {
-        let words: Vec<_> = line.splitn(4, ' ').collect();
-        let (request, body) = (words[1..3].join(" "), words.get(3).copied().unwrap_or_default());
+    for line in include_str!("users_routes.txt").lines().skip(1) {
+        let words: Vec<_> = line.splitn(3, ' ').collect();
+        let (request, body) = (words[..2].join(" "), words.get(2).copied().unwrap_or_default());
         let expected = match request.as_str() {
             "GET /v1/keyspaces" | "GET /v1/tables" | "GET /v1/cluster" | "GET /health/live" => 200,
             "GET /v1/missing" => 404,
