@@ -9,8 +9,9 @@
 
 use anyhow::{Context, Result, ensure};
 use crdts::{CmRDT, GCounter, MVReg, Orswot, PNCounter};
-use meridian_client::{Client, ClientOptions, CreateKeyspace, CreateTable, TableOptions};
-use meridian_types::{OnMergeFault, TableMerge};
+use meridian_client::{
+    Client, ClientOptions, CreateKeyspace, CreateTable, OnMergeFault, TableMerge, TableOptions,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -12,9 +12,10 @@ mod dev;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use meridian_client::{Client, ClientOptions, Table};
-use meridian_service::{CreateKeyspace, CreateTable, Expiry, GetOutcome, PutItem};
-use meridian_types::{ConsistencyLevel, TableOptions};
+use meridian_client::{
+    Client, ClientOptions, ConsistencyLevel, CreateKeyspace, CreateTable, Expiry, GetOutcome,
+    PutItem, Table, TableName, TableOptions,
+};
 
 use dev::dev;
 
@@ -62,7 +63,7 @@ async fn connect(ports: [u16; 3]) -> Result<Client> {
 }
 
 async fn create_table(client: &Client) -> Result<String> {
-    let name: meridian_types::TableName = "examples.two-continents".parse()?;
+    let name: TableName = "examples.two-continents".parse()?;
     let keyspace = CreateKeyspace {
         name: name.keyspace().to_owned(),
         replication: <_>::default(),

@@ -173,6 +173,6 @@ pub use meridian_service::{ListCommand, ListOperation, ListOutcome};
 pub use meridian_service::{MergeFailure, PartialContext};
 pub use meridian_tls::TlsOptions;
 pub use meridian_types::{
-    ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,
-    TableName, TableNameError, TableOptions, WriteId,
+    ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, OnMergeFault, Strength,
+    TableDef, TableEdit, TableMerge, TableName, TableNameError, TableOptions, WriteId,
 };

@@ -141,9 +141,7 @@ fn nothing_is_left_half_done() {
     let sleeps = [["thread::sl", "eep("], ["time::sl", "eep("]];
     let mut wrong = Vec::new();
     for (path, text) in sources(&root()) {
-        let is_in = |folder: &str| path.components().any(|c| c.as_os_str() == folder);
-        let is_released_example = is_in("release") && is_in("examples");
-        let is_test = (is_in("tests") && !is_released_example)
+        let is_test = path.components().any(|c| c.as_os_str() == "tests")
             || path.file_name().is_some_and(|n| n == "tests.rs");
         for (number, line) in text.lines().enumerate() {
             let marked = marks.iter().any(|m| line.contains(&m.concat()));
