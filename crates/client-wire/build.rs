@@ -9,14 +9,11 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use protox::prost::Message;
+use protox::prost_reflect::prost_types::FileDescriptorProto;
 use protox::prost_reflect::prost_types::method_options::IdempotencyLevel;
-use protox::prost_reflect::prost_types::{
-    DescriptorProto, EnumDescriptorProto, FileDescriptorProto,
-};
 
 const CLIENT_FILES: &str = include_str!("proto/client-files.txt");
 const OPERATIONS: &str = "meridian/v1/operations.proto";
-const EXHAUSTIVE: &str = include_str!("exhaustive.txt");
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A link to the repository's directory, which `cargo package` replaces with a copy.
@@ -45,27 +42,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             .type_attribute(&path, "#[derive(serde::Serialize, serde::Deserialize)]")
             .message_attribute(&path, "#[serde(default, deny_unknown_fields)]");
     }
-    let exhaustive = EXHAUSTIVE.lines().filter(|line| !line.starts_with('#'));
-    let exhaustive = Vec::from_iter(exhaustive.flat_map(str::split_whitespace));
-    let types = generated.file.iter().flat_map(|it| type_names(&it.message_type, &it.enum_type));
-    for name in types.filter(|name| !exhaustive.contains(&name.as_str())) {
-        // With a leading dot, the path would also match the nested types.
-        builder = builder.type_attribute(format!("meridian.v1.{name}"), "#[non_exhaustive]");
-    }
     builder.bytes(".").btree_map(".").emit_rerun_if_changed(false).compile_fds(generated)?;
     Ok(())
-}
-
-/// The names of these messages and enums, and of the types and oneofs nested in them.
-fn type_names(messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) -> Vec<String> {
-    let mut names = Vec::from_iter(enums.iter().map(|it| it.name().to_owned()));
-    for message in messages {
-        let mut nested = type_names(&message.nested_type, &message.enum_type);
-        nested.extend(message.oneof_decl.iter().map(|it| it.name().to_owned()));
-        names.extend(nested.iter().map(|name| format!("{}.{name}", message.name())));
-        names.push(message.name().to_owned());
-    }
-    names
 }
 
 /// Generates the part of `src/operations.rs` that lists the messages and RPCs.

@@ -55,9 +55,7 @@ impl<C: Connection + Send + Sync + 'static> Worker<C> {
         drop(self.tasks.lock().get(&request.id).map(|polls| polls.try_send(poll)));
         let status =
             status.await.map_err(|_ended| failed("the task no longer runs on the node"))?;
-        let mut response = RunBackupTaskResponse::default();
-        response.status = json!(status).to_string();
-        Ok(response)
+        Ok(RunBackupTaskResponse { status: json!(status).to_string() })
     }
 
     /// Each task has a thread, which keeps its work away from those of clients' requests.

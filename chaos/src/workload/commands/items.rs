@@ -70,8 +70,10 @@ impl Target {
         let failed = probe.await.map_err(unsent)?.failed;
         let (present, absent): (Vec<_>, Vec<_>) =
             (first..=last).partition(|item| failed.contains(&u32::from(item - first)));
-        let mut delete = ItemWrite::default();
-        delete.action = Some(Action::DeleteRange(range(first, last)));
+        let delete = ItemWrite {
+            action: Some(Action::DeleteRange(range(first, last))),
+            ..Default::default()
+        };
         let writes = absent.into_iter().map(is_absent).chain([delete]).collect();
         match self.write_items(connection, writes).await?.applied {
             true => Ok(Reply::Elements(present.into_iter().map(|item| (item, 0)).collect())),
@@ -129,8 +131,9 @@ fn write(item: u8, action: Option<Action>) -> ItemWrite {
 
 /// A range that reaches the first or the last item is open at that end.
 fn range(first: u8, last: u8) -> SortKeyRange {
-    let mut range = SortKeyRange::default();
-    range.start = if first > 0 { sort_key(first) } else { Bytes::new() };
-    range.end = (last < ITEMS - 1).then(|| sort_key(last + 1));
-    range
+    SortKeyRange {
+        start: if first > 0 { sort_key(first) } else { Bytes::new() },
+        end: (last < ITEMS - 1).then(|| sort_key(last + 1)),
+        ..Default::default()
+    }
 }

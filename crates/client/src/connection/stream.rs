@@ -312,8 +312,7 @@ mod tests {
     }
 
     fn add(state: &mut State, bytes: usize) -> Option<oneshot::Receiver<Ended>> {
-        let mut call = Call::default();
-        call.request = vec![0; bytes].into();
+        let call = Call { request: vec![0; bytes].into(), ..Default::default() };
         state.add(call, 4)
     }
 

@@ -40,13 +40,15 @@ pub(super) async fn summary(session: &Session, datacenter: &str) -> Option<Strin
     let streams = streams.filter(|it| it.received_bytes > 0);
     let sum = |of: fn(&StreamStatus) -> u64| streams.clone().map(of).sum();
     let mut arriving = streams.clone().filter(|it| it.vnodes_to_receive > 0);
-    let mut all = StreamStatus::default();
-    all.received_bytes = sum(|it| it.received_bytes);
-    all.remaining_bytes = streams.clone().map(|it| it.remaining_bytes).sum();
-    all.bytes_per_second = sum(|it| it.bytes_per_second);
-    all.remaining_ms = arriving.try_fold(0, |longest, it| Some(it.remaining_ms?.max(longest)));
-    all.vnodes_to_receive = sum(|it| it.vnodes_to_receive);
-    all.vnodes_to_check = sum(|it| it.vnodes_to_check);
+    let all = StreamStatus {
+        received_bytes: sum(|it| it.received_bytes),
+        remaining_bytes: streams.clone().map(|it| it.remaining_bytes).sum(),
+        bytes_per_second: sum(|it| it.bytes_per_second),
+        remaining_ms: arriving.try_fold(0, |longest, it| Some(it.remaining_ms?.max(longest))),
+        vnodes_to_receive: sum(|it| it.vnodes_to_receive),
+        vnodes_to_check: sum(|it| it.vnodes_to_check),
+        ..Default::default()
+    };
     (all.received_bytes > 0).then(|| describe(&all))
 }
 

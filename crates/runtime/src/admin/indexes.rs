@@ -54,8 +54,7 @@ impl IndexAdmin {
         };
         let outcome =
             self.schema.define(&context, if_not_exists, Datacenters::Most, define).await?;
-        let mut response = SchemaChanged::default();
-        response.changed = outcome == Outcome::Created { new: true };
+        let response = SchemaChanged { changed: outcome == Outcome::Created { new: true } };
         match self.cluster.known_table(&table)?.settings.indexed_field(&name) {
             Some(other) if other != field && !response.changed => {
                 Err(invalid(format!("`{name}` exists on the field `{other}`; drop it first")))
@@ -79,8 +78,7 @@ impl IndexAdmin {
             Ok(None)
         };
         self.schema.define(&context, false, Datacenters::Most, define).await?;
-        let mut response = SchemaChanged::default();
-        response.changed = existed.into_inner();
+        let response = SchemaChanged { changed: existed.into_inner() };
         if !response.changed && !request.if_exists {
             return Err(table.no_such_index(&request.name));
         }

@@ -87,9 +87,7 @@ impl Overview {
         let nodes = self.cluster.node_ids();
         let nodes = nodes.filter(|node| !request.local || *node == self.env.id());
         let nodes = Vec::from_iter(nodes.map(|node| self.streams_of(&context, node)));
-        let mut response = GetStreamsResponse::default();
-        response.nodes = join_all(nodes).await;
-        Ok(response)
+        Ok(GetStreamsResponse { nodes: join_all(nodes).await })
     }
 
     async fn streams_of(&self, context: &CallContext, node: NodeId) -> NodeStreams {

@@ -54,10 +54,10 @@ impl RateAdmin {
         _context: CallContext,
         _request: GetRatesRequest,
     ) -> Result<RatesResponse, RequestError> {
-        let mut response = RatesResponse::default();
-        response.node = self.cluster.own_name().into();
-        response.rates = self.in_force(&self.overrides.lock());
-        Ok(response)
+        Ok(RatesResponse {
+            node: self.cluster.own_name().into(),
+            rates: self.in_force(&self.overrides.lock()),
+        })
     }
 
     pub(crate) async fn set(

@@ -121,9 +121,7 @@ impl SettingsAdmin {
         };
         let defined =
             self.schema.define(&context, request.if_not_exists, Datacenters::Most, define);
-        let mut response = SchemaChanged::default();
-        response.changed = defined.await? == Outcome::Created { new: true };
-        Ok(response)
+        Ok(SchemaChanged { changed: defined.await? == Outcome::Created { new: true } })
     }
 
     fn response(

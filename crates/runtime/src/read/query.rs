@@ -240,10 +240,9 @@ impl Query<'_> {
         };
         let seen = done.reader.filter(|_| with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
-        let mut found = IndexMatch::default();
-        found.context = seen.map(|seen| resolver.seal(table, &key, &seen));
-        (found.key, found.values) = (key, values.into_iter().map(Into::into).collect());
-        Ok(found)
+        let context = seen.map(|seen| resolver.seal(table, &key, &seen));
+        let values = values.into_iter().map(Into::into).collect();
+        Ok(IndexMatch { key, values, context, ..Default::default() })
     }
 }
 

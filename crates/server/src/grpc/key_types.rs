@@ -23,7 +23,8 @@ pub(super) async fn get(front: Arc<Front>, asked: Asked, request: Bytes) -> Answ
     };
     let mut reader = PageReader { front, caller, context, key, session: &mut session };
     let first = reader.page(None, 1).await.map_err(failed)?;
-    let mut response = v1::KeyTypeResponse::default();
-    response.name = first.kind.and_then(|kind| KeyContents::new(kind, &first).type_name());
+    let response = v1::KeyTypeResponse {
+        name: first.kind.and_then(|kind| KeyContents::new(kind, &first).type_name()),
+    };
     Ok(Answered::new(response, session.and_then(|mut it| it.pop())).encode())
 }

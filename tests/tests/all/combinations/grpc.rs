@@ -21,7 +21,7 @@ pub(super) struct Grpc {
     versions: Vec<String>,
 }
 
-/// A message with these fields. A struct expression cannot build a non-exhaustive one.
+/// A message with these fields, and defaults for the others.
 macro_rules! message {
     ($message:ident { $($field:ident $(: $value:expr)?),* }) => {{
         let mut message = v1::$message::default();

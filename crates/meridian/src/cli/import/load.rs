@@ -367,9 +367,11 @@ impl Loader<'_> {
             (self.table.name.to_string(), rows[0].record.key.clone());
         request.set_consistency(meridian_wire::client::consistency(self.level));
         for Sending { record, .. } in rows {
-            let mut write = v1::ItemWrite::default();
-            write.sort_key = sort_key_of(record).unwrap_or_default();
-            write.action = Some(Action::Put(record.value.clone()));
+            let write = v1::ItemWrite {
+                sort_key: sort_key_of(record).unwrap_or_default(),
+                action: Some(Action::Put(record.value.clone())),
+                ..Default::default()
+            };
             request.writes.push(write);
         }
         match Box::pin(self.session.data(request)).await {

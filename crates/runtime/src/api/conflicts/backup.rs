@@ -109,9 +109,11 @@ impl Conflicts {
         let mut context = call.budget.left(self.env.now());
         context.timeout -= context.timeout / 4;
         let store = |(node, records): (NodeId, Vec<u8>)| async move {
-            let mut request = NodeConflictsRequest::default();
-            request.table_id = call.table.def.id.0;
-            request.restored_base64 = Some(to_base64(&records));
+            let request = NodeConflictsRequest {
+                table_id: call.table.def.id.0,
+                restored_base64: Some(to_base64(&records)),
+                ..Default::default()
+            };
             self.ask(context, node, &request).await.is_none().then_some(node)
         };
         join_all(records.into_iter().map(store)).await.into_iter().flatten().collect()

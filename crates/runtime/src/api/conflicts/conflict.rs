@@ -105,9 +105,11 @@ impl Conflicts {
         let first = versions.first().and_then(|it| it.as_ref()?.value.as_deref());
         let room = VALUE_BYTES.min(CONFLICT_BYTES / versions.len());
         for (number, entry) in (1..).zip(&versions) {
-            let mut version = ConflictVersion::default();
-            version.number = number;
-            version.name = name_of(entry.as_ref()).map(|it| it.to_string()).unwrap_or_default();
+            let mut version = ConflictVersion {
+                number,
+                name: name_of(entry.as_ref()).map(|it| it.to_string()).unwrap_or_default(),
+                ..Default::default()
+            };
             if let Some(Entry { dot, stamp, expires, value }) = entry.as_ref().or(delete.as_ref()) {
                 let kept =
                     discarded.all().iter().find(|it| entry.as_ref() == Some(&it.loser.entry));

@@ -62,8 +62,7 @@ impl Conflicts {
         table: TableId,
         wanted: Wanted<'_>,
     ) -> Result<Gathered, RequestError> {
-        let mut request = NodeConflictsRequest::default();
-        request.table_id = table.0;
+        let mut request = NodeConflictsRequest { table_id: table.0, ..Default::default() };
         match wanted {
             Wanted::Counts => {}
             Wanted::After(at) => request.after_base64 = Some(to_base64(&cursor_of(at))),

@@ -56,8 +56,7 @@ impl Conflicts {
         let found = found.filter(|it| it.id == request.id).ok_or_else(changed)?;
         let keep = kept_numbers(request, &found)?;
         let choice = self.choose(&call, &found, &keep).await?;
-        let mut response = ResolveConflictResponse::default();
-        response.written = !call.is_lww || keep != [1];
+        let response = ResolveConflictResponse { written: !call.is_lww || keep != [1] };
         match found.sort_key.clone() {
             _ if !response.written => {}
             None => Box::pin(self.write_key(&call, &found, choice, seen)).await?,
@@ -159,9 +158,12 @@ impl Conflicts {
             }
             None => write.set_condition(v1::Condition::Absent),
         }
-        let mut request = v1::WriteItemsRequest::default();
-        request.table = call.table.def.name.to_string();
-        (request.partition, request.writes) = (found.key.clone(), vec![write]);
+        let request = v1::WriteItemsRequest {
+            table: call.table.def.name.to_string(),
+            partition: found.key.clone(),
+            writes: vec![write],
+            ..Default::default()
+        };
         let defaults = Defaults { consistency: call.level, page_rows: 1, now: self.env.wall() };
         let left = call.budget.left(self.env.now());
         let reply = self.items.write(left, request.to_call(&defaults, None)?, request).await?;

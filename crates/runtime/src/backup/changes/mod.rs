@@ -54,9 +54,11 @@ impl ChangeLister {
         let (mut ranges, mut vnodes) = (Vec::new(), Vec::new());
         for vnode in (first..=last).take(MAX_VNODES).map(VnodeId) {
             let Some(tokens) = count.token_range(vnode) else { break };
-            let mut now = RangeMark::default();
-            now.first_token = tokens.start().high().max(range.first_token);
-            now.last_token = tokens.end().high().min(range.last_token);
+            let now = RangeMark {
+                first_token: tokens.start().high().max(range.first_token),
+                last_token: tokens.end().high().min(range.last_token),
+                ..Default::default()
+            };
             let plan = self.exporter.plan(&table, vnode, &sources)?;
             let nodes = plan.contacts().iter().map(|replica| replica.node).collect();
             let mark = self.earlier_mark((&table, vnode), &since, &now);

@@ -286,8 +286,7 @@ struct Done {
 
 impl Started {
     fn finish(&mut self, answer: Answer) -> Done {
-        let mut reply = CallReply::default();
-        reply.id = self.id;
+        let mut reply = CallReply { id: self.id, ..Default::default() };
         if let Some(RequestId(id)) = self.new_request_id {
             reply.request_id = Bytes::copy_from_slice(id.as_bytes());
         }

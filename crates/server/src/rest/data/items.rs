@@ -174,12 +174,14 @@ impl SortKeyRange {
         let bytes = |it: Option<JsonBytes>| it.map(|it| it.into_bytes("delete_range")).transpose();
         let text =
             |it: &Option<JsonBytes>| it.clone().filter(|it| matches!(it, JsonBytes::Text(_)));
-        let mut range = v1::SortKeyRange::default();
-        range.typed_start = bytes(self.typed_start.or(text(&self.start)))?.unwrap_or_default();
-        range.typed_end = bytes(self.typed_end.or(text(&self.end)))?.unwrap_or_default();
-        (range.start, range.end) = (bytes(self.start)?.unwrap_or_default(), bytes(self.end)?);
-        range.prefix = bytes(self.prefix)?.unwrap_or_default();
-        Ok(range)
+        Ok(v1::SortKeyRange {
+            typed_start: bytes(self.typed_start.or(text(&self.start)))?.unwrap_or_default(),
+            typed_end: bytes(self.typed_end.or(text(&self.end)))?.unwrap_or_default(),
+            start: bytes(self.start)?.unwrap_or_default(),
+            end: bytes(self.end)?,
+            prefix: bytes(self.prefix)?.unwrap_or_default(),
+            equals: None,
+        })
     }
 }
 

@@ -51,8 +51,7 @@ pub(super) fn evaluate(
 
 /// The outcome of a write whose earlier attempt was applied.
 pub(super) fn repeated(stamp: Hlc) -> TransactionOutcome {
-    let mut response = WriteItemsResponse::default();
-    response.applied = true;
+    let response = WriteItemsResponse { applied: true, ..Default::default() };
     let stamp = if has_changed(stamp) { stamp } else { Hlc::ZERO };
     TransactionOutcome { stamp, ..replying(response.encode_to_vec().into()) }
 }
