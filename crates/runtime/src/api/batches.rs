@@ -27,7 +27,7 @@ use prost::Message;
 use super::BoundedCounters;
 use crate::cluster::ClusterView;
 use crate::command::{Command, ValueCommand};
-use crate::env::Env;
+use crate::env::{Env, millis};
 use crate::net::operation_failed;
 use crate::write::{Batch, Folder, Mode, Origin, RequestPath, scope_of};
 
@@ -86,8 +86,9 @@ impl MixedBatches {
             return Err(RequestError::Level { level: call.consistency, why });
         }
         let divided = self.divide(&call, &request.steps)?;
+        let deadline = self.env.now().plus(millis(context.timeout));
         for (part, _) in &divided.parts {
-            self.folder.prepare_items(part).await;
+            self.folder.prepare_items(deadline, part).await?;
         }
         self.counters
             .until_shared(context, |left| self.attempt(left, &call, &request, &divided))

@@ -277,7 +277,7 @@ impl Subsystems {
         let resolver = build!(Resolver: env cluster);
         let surveyor = build!(Surveyor { env store cluster rpc completeness; durable_surveys });
         let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
-            merger surveyor; tasks locks background });
+            merger surveyor; tasks });
         let row_reader = build!(RowReader { env store cluster read_coordinator merger resolver folder;
             failures fetches });
         let summariser = build!(Summariser { env store replica merger folder });

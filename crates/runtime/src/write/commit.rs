@@ -64,7 +64,8 @@ impl Committer {
             }
             Strategy::Leader { transaction, .. } => {
                 if task.table.def.options.merge.is_some() {
-                    Box::pin(self.folder.prepare_items(transaction)).await;
+                    Box::pin(self.folder.prepare_items(scope.budget.deadline(), transaction))
+                        .await?;
                 }
                 Reply::Program(match scope_of(transaction.consistency) {
                     None => self.led.write(scope, task, transaction).await?,

@@ -53,6 +53,7 @@ mod serial_rows;
 mod sessions;
 mod shards;
 mod sibling_caps;
+mod slow_merges;
 mod snapshots;
 mod space;
 mod stale_replica;

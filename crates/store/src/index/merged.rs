@@ -40,7 +40,7 @@ pub trait IndexMerge: Send {
         false
     }
 
-    /// Whether a shutdown may have made a merge fail.
+    /// Whether a merge may have been cut short or left out. Once true, it stays true.
     fn is_cancelled(&self) -> bool;
 }
 

@@ -31,7 +31,8 @@ const CHECKS_PER_WRITE: u64 = 8;
 impl Indexer<'_> {
     /// Returns whether the next step is due at once.
     pub(crate) fn step(&self) -> Result<bool, StoreError> {
-        let mut pace = self.index.pace.lock();
+        // A query holds the lock while it merges rows, which takes as long as their function does.
+        let Some(mut pace) = self.index.pace.try_lock() else { return Ok(false) };
         let before = self.index.progress.lock().clone();
         let (mut progress, mut batch) = (before.clone(), WriteBatch::new());
         let has_more = if progress.is_built {

@@ -56,11 +56,8 @@ const BACKGROUND_DELAY_MS: u64 = 1_000;
 /// A row gets a task if its writes leave the history within this time, because it may not be read again.
 const LOOKAHEAD_MS: u64 = 60_000;
 
-/// The most keys with a task in a stripe. Others are found again by a later read or write.
+/// The most keys of one table with a task in a stripe. Others are found again by a later read or write.
 const MAX_TASKS: usize = 4_096 / STRIPES;
-
-/// The number of locks that the keys share.
-const LOCKS: usize = 64;
 
 /// How often a writer plans a fold whose inputs are replaced while it merges them.
 const ATTEMPTS: usize = 3;
@@ -72,14 +69,6 @@ const LEVEL: ConsistencyLevel = ConsistencyLevel::One;
 pub(crate) enum Task {
     Background,
     MakeRoom,
-}
-
-pub(crate) struct KeyLocks([tokio::sync::Mutex<()>; LOCKS]);
-
-impl Default for KeyLocks {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| tokio::sync::Mutex::default()))
-    }
 }
 
 /// A row as a fold needs it.
@@ -100,10 +89,6 @@ pub(crate) struct Folder {
     pub(crate) merger: Arc<Merger>,
     pub(crate) surveyor: Arc<Surveyor>,
     pub(crate) tasks: Striped<BTreeSet<(Task, TableId, Bytes)>>,
-    /// A writer holds one from the read of a row to its fold.
-    pub(crate) locks: KeyLocks,
-    /// Background folds run one at a time.
-    pub(crate) background: tokio::sync::Mutex<()>,
 }
 
 impl Folder {
@@ -174,15 +159,14 @@ impl Folder {
         let mut tasks = self.tasks.lock(murmur3::x64_128(&name.key));
         // Waiting background tasks must not keep a full row from being folded.
         let limit = if task == Task::Background { MAX_TASKS / 2 } else { MAX_TASKS };
-        tasks.len() < limit && tasks.insert((task, name.table, name.key.clone()))
+        let new = (task, name.table, name.key.clone());
+        // A table's own tasks count twice, so that one with a slow function leaves room for others.
+        let own = || tasks.iter().filter(|(_, table, _)| *table == name.table).count();
+        !tasks.contains(&new) && tasks.len() + own() < 2 * limit && tasks.insert(new)
     }
 
     fn end(&self, task: Task, name: RowKey) {
         self.tasks.lock(murmur3::x64_128(&name.key)).remove(&(task, name.table, name.key));
-    }
-
-    fn lock_of(&self, name: &RowKey) -> &tokio::sync::Mutex<()> {
-        &self.locks.0[murmur3::x64_128(&name.key) as usize % LOCKS]
     }
 
     /// Checks a row for a logged write, whose coordinator may not be a replica.
@@ -220,8 +204,14 @@ impl Folder {
     }
 
     /// Waits for the summaries that are being made of a transaction's items, and folds the full ones.
-    pub(crate) async fn prepare_items(self: &Arc<Self>, transaction: &Transaction) {
-        let Some(table) = self.cluster.catalog().table(&transaction.table).cloned() else { return };
+    pub(crate) async fn prepare_items(
+        self: &Arc<Self>,
+        deadline: Millis,
+        transaction: &Transaction,
+    ) -> Result<(), RequestError> {
+        let Some(table) = self.cluster.catalog().table(&transaction.table).cloned() else {
+            return Ok(());
+        };
         for partition in &transaction.keys {
             let prefix = || self.store.row_key(&table.def, RowName::join(partition, b""));
             if let Some(pending) = self.replica.summaries.pending_under(prefix, &self.env) {
@@ -230,9 +220,10 @@ impl Folder {
         }
         for (name, replaced) in self.written_items(transaction) {
             if !self.has_room(&table, &name).await {
-                self.make_room(&name, &replaced).await;
+                self.merger.within(&table.def, deadline, self.make_room(&name, &replaced)).await?;
             }
         }
+        Ok(())
     }
 
     fn load(&self, table: &TableRef, name: &RowKey) -> Option<(Loaded, Values)> {
@@ -279,7 +270,7 @@ impl Folder {
         let clock = self.store.clock(table.keyspace.def.id, name.vnode);
         let survey = self.surveyor.survey(&table, name.vnode, clock.dots()).await;
         // Writers do not wait for this fold. The store discards it if they fold an input first.
-        let _one_at_a_time = self.background.lock().await;
+        let _one_at_a_time = self.merger.lock_folds(self.lattice(&table)?).await;
         let (mut row, before) = self.load(&table, name)?;
         let (now, replicas) = (self.env.wall(), table.keyspace.placement.replicas(name.vnode));
         let history = self.history(&table, now);
@@ -320,7 +311,7 @@ impl Folder {
             }
             if exclusive.is_none() {
                 // Another writer may fold the row meanwhile, so it is read again.
-                exclusive = Some(self.lock_of(name).lock().await);
+                exclusive = Some(self.merger.lock_row(name.table, &name.key).await);
             } else if self.fold((&table, name), &mut row, &chosen, Task::MakeRoom).await {
                 return Some(row.stored.row);
             } else {

@@ -1,8 +1,11 @@
 //! Makes the [summaries](meridian_crdt::summary) that reads have asked for.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use meridian_crdt::summary::{MergeResult, Summary};
 use meridian_crdt::typed::items::{MergeInputs, merge_id};
 use meridian_evaluator::distinct_values;
@@ -16,7 +19,13 @@ use crate::env::{Env, Spawner, spawner};
 use crate::read::SiblingObserver;
 use crate::replica::{LISTED, LISTED_MS, Replica, is_summary_due};
 
-/// Summarises one row at a time.
+/// The most rows that wait for one function. Others are found again by a later read.
+const MAX_BACKLOG: usize = 1_024;
+
+/// The rows that wait for a function, each with whether readers need its merged value.
+type Backlog = VecDeque<(RowKey, bool)>;
+
+/// Summarises one row of each merge function at a time.
 pub(crate) struct Summariser {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
@@ -28,14 +37,51 @@ pub(crate) struct Summariser {
 impl Summariser {
     /// Runs for as long as the node does. It is not throttled, because reads are slow without it.
     pub(crate) async fn run(self: Arc<Self>) {
+        let this = &self;
+        let start = |function: String, (name, needs_value): (RowKey, bool)| async move {
+            // After a failure, reads use the row and ask again.
+            let work = this.summarise(name.clone(), needs_value);
+            unless_set_aside(&this.store, &name, work).await;
+            this.replica.summaries.finish(&name);
+            this.host().yield_now().await;
+            function
+        };
+        // INVARIANT: a function has a backlog exactly while one of its rows is being summarised.
+        let mut backlogs = BTreeMap::<String, Backlog>::new();
+        let mut running = FuturesUnordered::new();
         loop {
-            for (name, needs_value) in self.replica.summaries.take().await {
-                // After a failure, reads use the row and ask again.
-                let work = self.summarise(name.clone(), needs_value);
-                unless_set_aside(&self.store, &name, work).await;
-                self.replica.summaries.finish(&name);
-                self.host().yield_now().await;
+            tokio::select! {
+                biased;
+                Some(function) = running.next() => {
+                    match backlogs.get_mut(&function).and_then(Backlog::pop_front) {
+                        Some(row) => running.push(start(function, row)),
+                        None => drop(backlogs.remove(&function)),
+                    }
+                }
+                rows = self.replica.summaries.take() => for row in rows {
+                    let function = self.function_of(&row.0).unwrap_or_default();
+                    if let Some(backlog) = backlogs.get_mut(&function) {
+                        self.postpone(backlog, row);
+                    } else {
+                        backlogs.insert(function.clone(), Backlog::new());
+                        running.push(start(function, row));
+                    }
+                },
             }
+        }
+    }
+
+    fn function_of(&self, name: &RowKey) -> Option<String> {
+        Some(self.store.table(name.table)?.options.merge.as_ref()?.function.clone())
+    }
+
+    fn postpone(&self, backlog: &mut Backlog, (name, needs_value): (RowKey, bool)) {
+        if let Some((_, needed)) = backlog.iter_mut().find(|(known, _)| *known == name) {
+            *needed |= needs_value;
+        } else if backlog.len() < MAX_BACKLOG {
+            backlog.push_back((name, needs_value));
+        } else {
+            self.replica.summaries.finish(&name);
         }
     }
 
