@@ -185,13 +185,13 @@ impl Query<'_> {
         let mut function = reader.outline_function(self.table);
         while let Some(mut item) = self.unmerged_item((&key, &sort_key), function).await? {
             match function.take() {
-                None => reader.merge_item(self.table, (&key, &mut item), true).await?,
+                None => {
+                    let merged = reader.merge_item(self.table, (&key, &mut item), true);
+                    reader.in_time(self.budget, self.table, merged).await??;
+                }
                 Some(id) => {
-                    if reader
-                        .merge_item_outline((self.table, id), (&key, &mut item))
-                        .await
-                        .is_none()
-                    {
+                    let merged = reader.merge_item_outline((self.table, id), (&key, &mut item));
+                    if reader.in_time(self.budget, self.table, merged).await?.is_none() {
                         continue;
                     }
                 }

@@ -69,9 +69,10 @@ impl Conflicts {
         }
         let mut merge_fault = None;
         if let Some(merge) = &call.table.def.options.merge {
-            let Err(fault) = self.merger.merge(&merge.function, values.clone()).await else {
-                return Ok(None);
-            };
+            let merged = self.merger.merge(&merge.function, values.clone());
+            let merged =
+                self.merger.within(&call.table.def, call.budget.deadline(), merged).await?;
+            let Err(fault) = merged else { return Ok(None) };
             // A shutdown cancels merges.
             if self.env.is_stopping() {
                 return Err(RequestError::Stopping);

@@ -95,7 +95,9 @@ impl Conflicts {
         };
         let siblings = found.siblings.iter().filter(|(name, _)| keep.contains(&name.number));
         let (names, values): (Vec<_>, Vec<_>) = siblings.cloned().unzip();
-        let merged = self.merger.merge(&merge.function, values).await.map_err(|fault| {
+        let merged = self.merger.merge(&merge.function, values);
+        let merged = self.merger.within(&call.table.def, call.budget.deadline(), merged).await?;
+        let merged = merged.map_err(|fault| {
             invalid("keep", format!("these versions do not merge: {}", name_sibling(fault, &names)))
         })?;
         Ok((Some(merged), expires))
