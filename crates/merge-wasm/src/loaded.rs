@@ -172,8 +172,9 @@ mod tests {
             assert!(loaded.keep(code).is_empty());
         }
         assert!(is_only(&loaded.keep(code(2)), &code(1)));
-        assert!(is_only(&loaded.keep(code(1)), &module()));
-        assert_eq!(loaded.bytes, 3 * code(0).bytes());
+        assert_eq!(loaded.bytes, loaded.limit);
+        loaded.limit -= 1;
+        assert!(is_only(&loaded.evict(), &module()));
     }
 
     #[test]
