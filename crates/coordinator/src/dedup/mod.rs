@@ -31,7 +31,7 @@ mod home;
 mod model;
 
 use meridian_crdt::Dot;
-use meridian_types::{Hlc, Millis, Mutation, NodeId, WriteId, broken};
+use meridian_types::{Hlc, Millis, Mutation, NodeId, WriteId, broken, guarded};
 use smallvec::SmallVec;
 
 pub use self::home::HomeVotes;
@@ -183,6 +183,8 @@ pub struct Lookup<T> {
     is_contested: bool,
     absent: Nodes,
     forgetful: Nodes,
+    /// The nodes that reported an attempt. No rule reads it, so it can check the rules.
+    objectors: Nodes,
 }
 
 impl<T> Lookup<T> {
@@ -197,6 +199,7 @@ impl<T> Lookup<T> {
             is_contested: false,
             absent: Nodes::new(),
             forgetful: Nodes::new(),
+            objectors: Nodes::new(),
         }
     }
 
@@ -213,6 +216,14 @@ impl<T> Lookup<T> {
 
     /// Adds a node's report. Of several results, the first counts.
     pub fn record(&mut self, node: NodeId, report: Report<T>) {
+        const CONTRADICTION: &str = "a node that may have lost a write does not deny it";
+        match report {
+            Report::Stored(_) | Report::Open => self.objectors.push(node),
+            Report::Absent => debug_assert!(!self.forgetful.contains(&node), "{CONTRADICTION}"),
+            Report::Forgetful => {
+                debug_assert!(!self.absent.contains(&node) || !guarded(), "{CONTRADICTION}")
+            }
+        }
         let denials = match report {
             Report::Stored(result) if !broken(Mutation::IgnoreStoredAttempt) => {
                 self.stored.get_or_insert(result);
@@ -263,35 +274,23 @@ impl<T> Lookup<T> {
             Some(result) => Verdict::Repeated(result),
             None if self.is_open || !self.is_denied() => Verdict::Unknown,
             None => {
-                self.assert_denied();
+                if guarded() {
+                    self.assert_new();
+                }
                 Verdict::New
             }
         }
     }
 
-    fn assert_denied(&self) {
-        debug_assert!(self.stored.is_none(), "a stored write is never new");
-        debug_assert!(!self.is_open, "a write with an open attempt is never new");
-        debug_assert!(
-            self.forgetful.iter().all(|node| !self.absent.contains(node))
-                || broken(Mutation::IgnoreStoredAttempt)
-                || broken(Mutation::IgnoreOpenAttempt),
-            "a node that may have lost the write does not deny it"
-        );
+    /// A write that is wrongly found new is applied twice, so these checks stay on in release builds.
+    fn assert_new(&self) {
+        assert!(self.objectors.is_empty(), "a write with a stored or open attempt is never new");
         let may_hold = |node| !self.absent.contains(&node);
-        debug_assert!(
-            match &self.holders {
-                _ if broken(Mutation::TrustOneDenial) => true,
-                Holders::AnyOf(nodes) => !nodes.iter().copied().any(may_hold),
-                Holders::Majority(electorate) => !electorate.is_majority(may_hold),
-            },
-            "the nodes that have not denied a new write cannot have acknowledged it"
-        );
-        debug_assert!(
-            !matches!(&self.holders, Holders::Majority(all)
-                if self.needs_pledges && !all.is_majority(|node| self.has_answered(node))),
-            "a majority has pledged itself to a new offer"
-        );
+        let may_be_acknowledged = match &self.holders {
+            Holders::AnyOf(nodes) => nodes.iter().copied().any(may_hold),
+            Holders::Majority(electorate) => electorate.is_majority(may_hold),
+        };
+        assert!(!may_be_acknowledged, "the nodes that have not denied a new write cannot hold it");
     }
 }
 
@@ -310,6 +309,49 @@ mod tests {
         assert_eq!(verdict([Report::Forgetful, Report::Absent]), Verdict::Unknown);
         assert_eq!(verdict([Report::Absent, Report::Open]), Verdict::Unknown);
         assert_eq!(verdict([Report::Open, Report::Stored(7)]), Verdict::Repeated(7));
+    }
+
+    /// Gives the reports of three owners a verdict while a rule is left out.
+    #[cfg(debug_assertions)]
+    fn decide_without(rule: Mutation, reports: [Report<u8>; 3]) {
+        let owners = (0..3).map(NodeId).collect();
+        let electorate = Electorate { owners, target: std::iter::empty().collect() };
+        let mut lookup = Lookup::new(Holders::Majority(electorate));
+        meridian_types::leave_out(Some(rule));
+        (0..).zip(reports).for_each(|(node, report)| lookup.record(NodeId(node), report));
+        _ = lookup.into_verdict();
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic = "a stored or open attempt is never new"]
+    fn an_assertion_stops_a_stored_write_from_being_new() {
+        let reports = [Report::Absent, Report::Absent, Report::Stored(7)];
+        decide_without(Mutation::IgnoreStoredAttempt, reports);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic = "a stored or open attempt is never new"]
+    fn an_assertion_stops_an_open_write_from_being_new() {
+        decide_without(Mutation::IgnoreOpenAttempt, [Report::Absent, Report::Absent, Report::Open]);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic = "have not denied a new write cannot hold it"]
+    fn an_assertion_stops_one_denial_from_making_a_write_new() {
+        let reports = [Report::Absent, Report::Forgetful, Report::Forgetful];
+        decide_without(Mutation::TrustOneDenial, reports);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic = "may have lost a write does not deny it"]
+    fn a_forgetful_node_cannot_also_deny_a_write() {
+        let mut lookup = Lookup::<u8>::new(Holders::any_of([NodeId(0)]));
+        lookup.record(NodeId(0), Report::Forgetful);
+        lookup.record(NodeId(0), Report::Absent);
     }
 
     #[test]

@@ -144,11 +144,11 @@ fn receipts_must_move_with_their_vnode() {
 #[cfg(debug_assertions)]
 #[test]
 fn every_rule_is_needed() {
-    use meridian_types::{Mutation, leave_out};
+    use meridian_types::{Mutation, leave_out, leave_out_unguarded};
     for rule in
         [Mutation::IgnoreStoredAttempt, Mutation::TrustShortMemory, Mutation::TrustOneDenial]
     {
-        leave_out(Some(rule));
+        leave_out_unguarded(rule);
         let explored = explore(REPLACE_ONE);
         leave_out(None);
         assert_eq!(explored, Err(Violation::NewAgain), "{rule:?}");
