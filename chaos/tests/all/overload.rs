@@ -3,13 +3,24 @@
 
 use meridian_chaos::sim::Micros;
 
-use crate::load::{SUSTAINABLE, WARM, load, overload};
+use crate::load::{Load, SUSTAINABLE, WARM, load, overload};
 
-/// The number of runs at the highest rate.
+/// The number of runs at the highest rate. Each must meet the bound.
 const SEEDS: u64 = 6;
 
 fn per_second(count: u64, end: Micros) -> u64 {
     count * 1_000_000 / (end - WARM).0
+}
+
+/// Refusals take CPU time that no policy can save: nearly a third of it at four times the sustainable
+/// rate. Of the rest, at least half must go to requests that succeed.
+fn assert_half_is_useful(load: &Load, peak: u64, seed: u64) {
+    let scenario = overload(1);
+    let cpu = (scenario.sim - WARM).0 * scenario.shape.topology().nodes().len() as u64;
+    let left = cpu - load.refused * scenario.node.cpu_per_refusal.unwrap().0;
+    let percent = 100 * load.good * cpu / (peak * left);
+    println!("seed {seed}: {percent} % of the time that refusals leave is useful");
+    assert!(percent >= 50, "seed {seed}: {percent} % with a peak of {peak}: {load:?}");
 }
 
 #[test]
@@ -33,10 +44,10 @@ fn goodput_stays_near_its_peak_at_twice_the_sustainable_rate() {
     assert!(half.refused == 0 && half.good == half.asked, "what can be done is done");
     let peak = [&half, &one, &two, &four].map(|load| load.good).into_iter().max().unwrap();
     assert!(two.good * 100 >= peak * 80, "at twice the rate: {} of {peak}", two.good);
-    // At this rate, one seed can be a tenth from the mean.
-    let others = (2..=SEEDS).map(|seed| load(&overload(SUSTAINABLE * 4), seed).good);
-    let mean = (four.good + others.sum::<u64>()) / SEEDS;
-    assert!(mean * 100 >= peak * 40, "at four times the rate: {mean} of {peak}");
+    for seed in 2..=SEEDS {
+        assert_half_is_useful(&load(&overload(SUSTAINABLE * 4), seed), peak, seed);
+    }
+    assert_half_is_useful(&four, peak, seed);
     let deadline = overload(1).workload.deadline.0;
     assert!(two.refused > 0 && two.refused_after / two.refused <= deadline / 4, "{two:?}");
 
