@@ -46,8 +46,7 @@ struct Difference {
 
 /// The dots that a reader at `wall` sees.
 pub(super) fn shown(row: Option<&Row>, wall: Millis) -> BTreeSet<Dot> {
-    let entries = row.into_iter().flat_map(Row::entries);
-    entries.filter(|entry| entry.is_visible(wall)).map(|entry| entry.dot).collect()
+    row.into_iter().flat_map(|row| row.live(wall)).map(|entry| entry.dot).collect()
 }
 
 impl Convergence {

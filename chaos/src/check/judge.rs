@@ -34,7 +34,9 @@ impl Invariants {
             Fault::Node { .. } | Fault::Ways { .. } => None,
         };
         let by_chance = scenario.nemesis.is_some();
-        let vacuous = scenario.checks(InvariantName::Vacuous).then(|| Vacuous::new(by_chance));
+        let vacuous = scenario
+            .checks(InvariantName::Vacuous)
+            .then(|| Vacuous::new(by_chance).expecting_fold(scenario.expect.folds));
         let wanted = |name: &str| named(name).is_some_and(|name| scenario.checks(name));
         let mut checks = Checks::new(Arc::new(setting.clone()), wanted);
         if scenario.checks(InvariantName::Availability) {

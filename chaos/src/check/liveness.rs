@@ -3,15 +3,17 @@
 //! Property: from the time that the scenario allows for healing after the last fault, or from when
 //! everything came to rest before that, (a) every request succeeds, at every level; (b) no node has
 //! anything left to do; (c) every node is sound, and
-//! answers who asks it for what it has.
+//! answers who asks it for what it has; (d) if garbage collection is on and no node has left, no plain
+//! row keeps a tombstone or an expired value for longer than it takes to retire an incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_crdt::{Entry, Renewal};
 use meridian_types::NodeId;
 
 use super::{Invariant, Report, Violation};
 use crate::history::{
-    Answer, Attempt, Backlog, Final, Key, Observation, Oracle, What, WriteAnswer,
+    Answer, Attempt, Backlog, Final, Key, KeyRow, Observation, Oracle, What, WriteAnswer,
 };
 use crate::sim::Micros;
 
@@ -120,9 +122,45 @@ impl Invariant for Liveness {
                 return Err(violation("all background work finishes", *at, what));
             }
         }
+        if let Some(over) = self.over {
+            check_collection(oracle, over, end)?;
+        }
         let checked = self.asked.len() + self.backlogs.len() + end.replicas.len();
         Ok(Report { checked: checked as u64, ..Report::default() })
     }
+}
+
+/// Requires that the garbage is gone, if the faults have been `over` for long enough.
+fn check_collection(oracle: &Oracle, over: Micros, end: &Final) -> Result<(), Violation> {
+    let setting = oracle.setting();
+    let Some(within) = setting.closes_within else { return Ok(()) };
+    // A deadline is final only once it has passed on every clock.
+    let within_ms = within.to_millis() + 2 * setting.skew_ms;
+    if end.replicas.len() < setting.nodes.len() || end.at < over + Micros::from_millis(within_ms) {
+        return Ok(());
+    }
+    let is_overdue = |entry: &&Entry| {
+        let written = entry.stamp.millis();
+        let deadline = entry.expires.filter(|it| *it != Renewal::EXPIRES);
+        let dead_since = if entry.value.is_none() { Some(written) } else { deadline };
+        dead_since.is_some_and(|it| it.max(written).plus(within_ms) < end.wall)
+    };
+    for (node, replica) in &end.replicas {
+        let rows = replica.vnodes.values().flat_map(|vnode| &vnode.rows);
+        for (key, row) in rows.filter(|(key, _)| key.row == KeyRow::Only) {
+            let Some(entry) = row.entries().iter().find(is_overdue) else { continue };
+            let labels = oracle.labels();
+            return Err(Violation {
+                invariant: NAME,
+                property: "tombstones and expired values are collected",
+                key: Some(*key),
+                writes: Vec::from_iter(oracle.mint(*key, entry.dot).and_then(|it| it.write)),
+                at: end.at,
+                what: format!("{} still stores {}", labels.node(*node), labels.dot(entry.dot)),
+            });
+        }
+    }
+    Ok(())
 }
 
 fn has_failed(answer: &Answer) -> bool {

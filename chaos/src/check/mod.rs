@@ -170,7 +170,7 @@ impl Checks {
             Box::new(Numbers::default()),
             Box::new(Members),
             Box::new(Counts),
-            Box::new(Merges),
+            Box::new(Merges::default()),
             Box::new(Ends),
             Box::new(Registers::default()),
         ];

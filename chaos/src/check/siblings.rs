@@ -69,6 +69,9 @@ fn check(
         let replaced = match is_lww {
             true if winner == Some((mint.stamp, mint.dot)) => Sure::No,
             true => Sure::Yes,
+            false if shown.contains(&mint.dot) && oracle.is_replaced_by_client(key, mint.dot) => {
+                Sure::Yes
+            }
             false => alive.iter().map(|by| oracle.covers(by, mint.dot)).max().unwrap_or(Sure::No),
         };
         match (shown.contains(&mint.dot), replaced) {

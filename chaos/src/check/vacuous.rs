@@ -4,7 +4,8 @@
 //! the run and in each window of a fault, of those that had all of their time in it; (b) in each
 //! window that is long enough, something succeeded; (c) what was planned to go wrong did: where the
 //! scenario orders its faults, each kind of them had an effect, and where chance draws them, some
-//! had. Where that is not so the run is *unknown*: neither a pass nor a failure. (Jepsen's checkers
+//! had; (d) a replica folded some writes, if the scenario expects that.
+//! Where that is not so the run is *unknown*: neither a pass nor a failure. (Jepsen's checkers
 //! end as `:unknown` in the same case.)
 //!
 //! Excuses: none. Kinds that were hardly asked for, and windows that are shorter than an operation
@@ -89,6 +90,8 @@ pub struct Vacuous {
     met: Meetings,
     /// Whether faults are drawn by chance, so that one may find nothing to harm.
     by_chance: bool,
+    /// Whether the scenario expects a fold, and none has happened yet.
+    awaits_fold: bool,
 }
 
 impl Vacuous {
@@ -96,6 +99,12 @@ impl Vacuous {
     #[must_use]
     pub fn new(by_chance: bool) -> Self {
         Self { by_chance, ..Self::default() }
+    }
+
+    /// Sets whether the run must also reach a fold.
+    #[must_use]
+    pub fn expecting_fold(self, awaits_fold: bool) -> Self {
+        Self { awaits_fold, ..self }
     }
 
     /// Takes note of something that happened.
@@ -124,6 +133,7 @@ impl Vacuous {
                 }
             }
             What::Called(call) if !call.is_final => self.called(call),
+            What::Folded { .. } => self.awaits_fold = false,
             What::Abandoned { attempt } => {
                 self.waiting.remove(attempt);
             }
@@ -159,6 +169,9 @@ impl Vacuous {
     pub fn why(&self) -> Option<String> {
         if let Some((kind, asked)) = never(&self.kinds) {
             return Some(format!("none of {asked} attempts at {kind} succeeded"));
+        }
+        if self.awaits_fold {
+            return Some("no replica folded any writes".to_owned());
         }
         let idle = self.effects.iter().find(|(_, effect)| **effect == 0).map(|(kind, _)| kind);
         let all_idle = self.effects.values().all(|effect| *effect == 0);

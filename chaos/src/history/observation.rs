@@ -53,6 +53,13 @@ pub enum What {
         /// What it deletes of the other rows of a typed key.
         cleared: Context,
     },
+    /// A replica has folded some values of a row. The same may be told again.
+    Folded {
+        /// The row.
+        key: Key,
+        /// The dots of the fold's record and of its value.
+        dots: [Dot; 2],
+    },
     /// A minter sent a delta to its witnesses without having stored it.
     Offered {
         /// The row.

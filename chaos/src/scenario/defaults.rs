@@ -25,6 +25,8 @@ pub(super) fn tables() -> Vec<TableSpec> {
         policy,
         default_ttl: None,
         merges: false,
+        history: None,
+        history_bytes: None,
         merge: None,
         sort_key: false,
         index: false,

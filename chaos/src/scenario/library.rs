@@ -28,6 +28,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("expiring-rows", include_str!("../../scenarios/expiring-rows.toml")),
     ("flapping-link", include_str!("../../scenarios/flapping-link.toml")),
     ("full-disk", include_str!("../../scenarios/full-disk.toml")),
+    ("hot-merged-key", include_str!("../../scenarios/hot-merged-key.toml")),
     ("indexes", include_str!("../../scenarios/indexes.toml")),
     ("jepsen-forgotten-counter", include_str!("../../scenarios/jepsen-forgotten-counter.toml")),
     ("jepsen-half-batch", include_str!("../../scenarios/jepsen-half-batch.toml")),

@@ -19,15 +19,16 @@ mod tests;
 mod topology;
 mod workload;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use meridian_topology::{Shape, VnodeCount};
-use meridian_types::{ConflictPolicy, TableName};
+use meridian_types::{ConflictPolicy, TableName, TableSettings};
 use serde::{Deserialize, Serialize};
 use toml::de::DeTable;
 
 use crate::sim::Micros;
+use crate::workload::commands::indexes::FIELD;
 
 pub use fault_line::{FaultKind, FaultLine};
 pub use invariant::InvariantName;
@@ -189,6 +190,12 @@ pub struct TableSpec {
     /// `merge:union-json` makes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub merges: bool,
+    /// How long a table that `merges` keeps its original writes before it folds them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<Micros>,
+    /// How many bytes of them it keeps for each key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_bytes: Option<u64>,
     /// The user's merge function, which `merge-commands` tests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge: Option<MergeSpec>,
@@ -201,6 +208,24 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
+    /// The table's entries in the catalog's settings.
+    pub(crate) fn settings(&self) -> BTreeMap<String, String> {
+        let history = self.history.map(|it| match it.to_millis() {
+            0 => "0".to_owned(),
+            millis => format!("{millis}ms"),
+        });
+        let all = [
+            (
+                TableSettings::SORT_KEY.to_owned(),
+                self.sort_key.then(|| self.policy.name().to_owned()),
+            ),
+            (format!("index.{FIELD}"), self.index.then(|| FIELD.to_owned())),
+            (TableSettings::HISTORY.to_owned(), history),
+            (TableSettings::HISTORY_BYTES.to_owned(), self.history_bytes.map(|it| it.to_string())),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
     /// Whether operations of this kind run on the table.
     pub(crate) fn fits(&self, kind: OpKind) -> bool {
         // The model of commands has no built-in merge function and no default TTL.
@@ -257,6 +282,9 @@ pub struct Expect {
     pub excused_max_permille: u32,
     /// Of a hundred seeds, how many may end as unknown at most.
     pub unknown_max_percent: u32,
+    /// Whether a run is inconclusive unless a replica folds some writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub folds: bool,
     /// The invariants that may judge too few operations without making a run inconclusive.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unjudged: BTreeSet<InvariantName>,
@@ -274,6 +302,7 @@ impl Default for Expect {
         Self {
             excused_max_permille: 50,
             unknown_max_percent: 2,
+            folds: false,
             unjudged: BTreeSet::new(),
             violation: None,
             that: Vec::new(),
@@ -439,6 +468,18 @@ impl Scenario {
                     "`sort_key` or `index`, on a siblings or lww table that does not merge";
                 within(key, entry, "set".to_owned(), ok, allowed)?;
             }
+            for (key, is_set) in [
+                ("table.history", table.history.is_some()),
+                ("table.history_bytes", table.history_bytes.is_some()),
+            ] {
+                within(
+                    key,
+                    entry,
+                    "set".to_owned(),
+                    !is_set || table.merges,
+                    "a table with `merges`",
+                )?;
+            }
             let may_merge = table.policy == ConflictPolicy::Siblings && !table.merges;
             let ok = table.merge.is_none() || may_merge;
             within(
@@ -449,6 +490,8 @@ impl Scenario {
                 "a siblings table without `merges`",
             )?;
         }
+        let may_fold = !self.expect.folds || self.tables.iter().any(|table| table.merges);
+        within("expect.folds", 0, "set".to_owned(), may_fold, "a table with `merges`")?;
         let workload = self.workload.check();
         workload.map_err(|(key, value, allowed)| (self.invalid(key, value, allowed), 0))?;
         for (entry, line) in self.faults.iter().enumerate() {

@@ -18,14 +18,13 @@ use meridian_types::catalog::{OnMergeFault, TableMerge, Version};
 use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, ConsistencyLevel, DcId, Incarnation, KeyspaceId, Limits,
     Mutation, NodeId, SplitVnode, Strength, TableId, TableName, TableNameError, TableOptions,
-    TableSettings, VnodeId, broken,
+    VnodeId, broken,
 };
 
 use crate::history::{Key, Labels, Place, Setting, SyncPromise, TableSetting};
 use crate::scenario::{NodeSettings, OpKind, Scenario, Sync, TableSpec};
 use crate::sim::{LinkTiming, Micros, Way};
 use crate::workload::Table;
-use crate::workload::commands::indexes::FIELD;
 
 /// The secret that tokens are sealed with.
 const SECRET: &[u8] = b"simulated";
@@ -378,13 +377,7 @@ fn catalog(scenario: &Scenario, topology: &Topology) -> Result<(Catalog, Vec<Tab
         };
         catalog.create_keyspace(&spec.name, replication.clone(), Version::default())?;
         let id = catalog.create_table(&name, options, Version::default())?.id;
-        if spec.sort_key {
-            let set = [(TableSettings::SORT_KEY.to_owned(), spec.policy.name().to_owned())].into();
-            catalog.alter_table_settings(&name, &set, &[], Version::default());
-        } else if spec.index {
-            let set = [(format!("index.{FIELD}"), FIELD.to_owned())].into();
-            catalog.alter_table_settings(&name, &set, &[], Version::default());
-        }
+        catalog.alter_table_settings(&name, &spec.settings(), &[], Version::default());
         tables.push(Table { name, id, spec: spec.clone() });
     }
     Ok((catalog, tables))

@@ -12,6 +12,7 @@ mod mutations;
 mod overload;
 mod restore;
 mod scenarios;
+mod switches;
 mod transport;
 
 /// Histories allocate all the time.

@@ -6,7 +6,7 @@ use std::iter::once;
 
 use meridian_chaos::run::Verdict;
 use meridian_chaos::scenario::{InvariantName, Mode, Scenario, named};
-use meridian_types::{Mutation, leave_out};
+use meridian_types::{Mutation, leave_out, leave_out_unguarded};
 
 use crate::hurt;
 use crate::scenarios::{Row, case, run};
@@ -52,7 +52,7 @@ impl Search {
         let Self { scenario, intact } = self;
         let one = Scenario { invariants: BTreeSet::from([by]), ..scenario.clone() };
         for seed in once(first).chain((1..=within).filter(|seed| *seed != first)) {
-            leave_out(Some(rule));
+            leave_out_unguarded(rule);
             let broken = run(&case(&one, seed)).verdict;
             leave_out(None);
             if !is_by(&broken, by) {
@@ -118,6 +118,10 @@ caught! {
     aimed clears {
         ClearBase by Members within 30, first 4;
     }
+    aimed collection {
+        DueIndexSkipsDeadlines by Liveness within 3, first 1;
+        DueIndexSkipsTombstones by Liveness within 3, first 1;
+    }
     aimed ends {
         SkipNewLife by Ends within 10, first 1;
     }
@@ -157,6 +161,9 @@ caught! {
     }
     aimed intents {
         ReplayMintsAnew by Counters within 100, first 18;
+    }
+    aimed isolated {
+        IntentWithoutContext by Siblings within 5, first 1;
     }
     aimed lives {
         KeepEndedLives by Lives within 2, first 1;
@@ -211,6 +218,10 @@ caught! {
         HintCountsAsAck by Answers within 5, first 1;
         SuccessWithoutQuorum by Answers within 5, first 1;
     }
+    aimed straddles {
+        FoldUnsettled by Merges within 15, first 1;
+        KeepSupersededFold by Merges within 15, first 3;
+    }
     aimed synced {
         AckBeforeSettled by Acknowledged within 5, first 1;
         DropTailOnReplay by Acknowledged within 5, first 1;
@@ -236,6 +247,13 @@ caught! {
     }
     shipped commands_quorum {
         LeadWithoutCatchUp by Visibility within 5, first 1;
+    }
+    shipped hot_merged_key {
+        FoldAcrossDeadlines by Regular within 5, first 1;
+        FoldDropsInput by Regular within 5, first 1;
+        KeepStaleSummary by Regular within 5, first 1;
+        SummaryOutlivesDeadline by Merges within 5, first 1;
+        SummarySkipsAddition by Regular within 3, first 1;
     }
     shipped kill_all {
         AckBeforeSettled by Acknowledged within 20, first 3;

@@ -20,7 +20,8 @@ pub(crate) fn run(case: &Case) -> Outcome {
     simulate(case, Order::Seeded, Trace::default())
 }
 
-/// Judges cases of one scenario like `meridian chaos sim`, except that none may be unknown.
+/// Judges cases of one scenario like `meridian chaos sim`, except that none may be unknown and each
+/// must meet the limit on excuses by itself.
 fn judge(cases: &[Case]) -> BTreeMap<InvariantName, Checked> {
     let Scenario { name, expect, .. } = &*cases[0].scenario;
     let (mut total, mut met) = (BTreeMap::<_, Checked>::new(), Meetings::default());
@@ -33,12 +34,14 @@ fn judge(cases: &[Case]) -> BTreeMap<InvariantName, Checked> {
         }
         met.join(&outcome.met);
         for (invariant, checked) in outcome.checked {
+            let allowed = checked.times * u64::from(expect.excused_max_permille) / 1_000;
+            let replay = case.replay();
+            assert!(
+                checked.excused() <= allowed,
+                "{replay}: {invariant} excuses too much: {checked:?}"
+            );
             total.entry(invariant).or_default().join(&checked);
         }
-    }
-    for (invariant, checked) in &total {
-        let allowed = checked.times * u64::from(expect.excused_max_permille) / 1_000;
-        assert!(checked.excused() <= allowed, "{name}: {invariant} excuses too much: {checked:?}");
     }
     assert_eq!(met.never(), None, "{name}: an operation never succeeded during a fault");
     total
@@ -119,6 +122,7 @@ judged! {
     expiring_rows;
     flapping_link;
     full_disk;
+    hot_merged_key exercises [Merges, Regular];
     indexes;
     jepsen_forgotten_counter;
     jepsen_half_batch seeds [1] exercises [Batches];
@@ -228,4 +232,20 @@ fn the_nemesis_impairs_only_a_minority_unless_its_budget_allows_more() {
 fn atomic_batches_succeed_while_their_replicas_change() {
     let scenario = Scenario::parse(include_str!("batches-in-moves.toml")).unwrap();
     judge(&Vec::from_iter((1..=4).map(|seed| case(&scenario, seed))));
+}
+
+#[test]
+fn a_scenario_that_expects_a_fold_does_not_pass_without_one() {
+    let verdict = |history: &str| {
+        let text = format!(
+            r#"topology = "three-node"
+            sim = "3s"
+            table = [{{ name = "merged", merges = true, history = "{history}" }}]
+            workload.mix = {{ put = 1, get = 1 }}
+            expect.folds = true"#
+        );
+        run(&case(&Scenario::parse(&text).unwrap(), 1)).verdict
+    };
+    assert_eq!(verdict("1s"), Verdict::Pass);
+    assert_eq!(verdict("60m"), Verdict::Unknown("no replica folded any writes".to_owned()));
 }

@@ -192,3 +192,32 @@ fn readers_are_shown_one_value_of_all_writes() {
     let apart = shows("merges", &apart, &known, &[(MERGED, "[1,2]")]).map(|it| it.checked);
     assert_eq!(apart, Err("all nodes return the same merged value"));
 }
+
+#[test]
+fn a_merged_value_omits_replaced_and_expired_writes() {
+    let mut history = History::of(MERGED);
+    history.wrote(1, PUT, dot(1, 1), &[]);
+    history.wrote(2, PUT, dot(2, 1), &[dot(1, 1)]);
+    history.wrote(3, WriteKind::Put { expires: Some(Millis(5)) }, dot(2, 2), &[]);
+    let known = [dot(1, 1), dot(2, 1), dot(2, 2)];
+    let is =
+        |history: &History, list| shows("merges", history, &known, &[(MERGED, list)]).map(drop);
+    assert_eq!(is(&history, "[2]"), Ok(()));
+    assert_eq!(is(&history, "[1,2]"), Err("the merged value omits replaced writes"));
+    let mut both = history.clone();
+    both.read(L::One, &[1, 2], None);
+    assert_eq!(is(&both, "[2]"), Err("the merged value omits replaced writes"));
+    history.read(L::One, &[2, 3], None);
+    assert_eq!(is(&history, "[2]"), Err("the merged value omits expired writes"));
+}
+
+#[test]
+fn a_read_must_show_a_write_that_was_folded() {
+    let mut history = History::of(MERGED);
+    history.wrote(1, PUT, dot(1, 1), &[]);
+    history.tell(What::Folded { key: MERGED, dots: [dot(2, 1), dot(2, 2)] });
+    history.minted(9, dot(2, 2), 1, &[dot(1, 1)]);
+    history.read(L::Quorum, &[], None);
+    let missed = judge("regular", &history, &Final::default());
+    assert_eq!(missed, Err("a read sees earlier acknowledged writes"));
+}

@@ -37,6 +37,8 @@ pub struct Oracle {
     /// The dots that typed commands minted for other rows than their own.
     auxiliary: BTreeMap<WriteName, BTreeSet<Dot>>,
     offered: BTreeSet<(Key, Dot)>,
+    /// The dots of folded values and of their records.
+    folds: BTreeSet<(Key, Dot)>,
     losses: Vec<Loss>,
     replaced: BTreeMap<NodeId, BTreeSet<LossCause>>,
     acks_are_told: bool,
@@ -60,6 +62,7 @@ impl Oracle {
             writes_of: BTreeMap::new(),
             auxiliary: BTreeMap::new(),
             offered: BTreeSet::new(),
+            folds: BTreeSet::new(),
             losses: Vec::new(),
             replaced: BTreeMap::new(),
             acks_are_told: false,
@@ -84,6 +87,7 @@ impl Oracle {
             }
             What::ReplicaAcked { node, key, dot } => self.acked(at, *node, *key, *dot),
             What::Offered { key, dot } => _ = self.offered.insert((*key, *dot)),
+            What::Folded { key, dots } => self.folds.extend(dots.map(|dot| (*key, dot))),
             What::Lost(loss) => self.losses.push(loss.clone()),
             What::Shown { node, key, shown: Some(shown) } => {
                 self.shown.insert((*key, *node), shown.clone());
@@ -236,19 +240,42 @@ impl Oracle {
         if let Some(context) = &by.context {
             return yes_if(context.contains(dot));
         }
-        match by.write.and_then(|name| self.writes.get(&name)) {
+        match by.write.and_then(|name| self.writes.get(&name)).or_else(|| self.delete_of(by)) {
             Some(write) if write.covers_what_is_there() => Sure::Maybe,
             Some(write) => yes_if(write.context.as_ref().is_some_and(|c| c.contains(dot))),
             None => Sure::Maybe,
         }
     }
 
+    /// The delete that a tombstone belongs to, if it was seen only in a store. Such a tombstone has
+    /// no name, but the reply to its client had its timestamp.
+    fn delete_of(&self, tombstone: &Mint) -> Option<&Write> {
+        let has_stamp = |write: &&Write| {
+            let stamp = Told::Done { stamp: tombstone.stamp };
+            write.tries.iter().any(|it| it.told.is_some_and(|(_, told)| told == stamp))
+        };
+        let mut candidates = self.writes_of(tombstone.key).filter(has_stamp);
+        let only = candidates.next().filter(|_| candidates.next().is_none());
+        only.filter(|write| write.is_delete() && write.may_have_other_dots())
+    }
+
+    /// Whether a surviving write was sent with a context that covers a dot. Unlike [`Self::covers`],
+    /// this does not trust the context that the nodes gave the write.
+    pub(crate) fn is_replaced_by_client(&self, key: Key, dot: Dot) -> bool {
+        let survives =
+            |own: &Dot| *own != dot && self.is_alive(key, *own) && !self.is_fragile(key, *own);
+        self.writes_of(key).any(|write| {
+            write.context.as_ref().is_some_and(|context| context.contains(dot))
+                && write.dots.iter().any(survives)
+        })
+    }
+
     /// Whether anything that was asked for before `until` covers a dot, and what does. Writes that
-    /// never showed a dot may have had one.
+    /// never showed a dot may have had one. A fold does not count, because readers still get its inputs.
     #[must_use]
     pub fn covered(&self, key: Key, dot: Dot, until: Micros) -> (Sure, Option<WriteName>) {
         let mut found = (Sure::No, None);
-        for mint in self.covering(key) {
+        for mint in self.covering(key).filter(|mint| !self.folds.contains(&(key, mint.dot))) {
             let sure = self.covers(mint, dot);
             if sure > found.0 && self.asked_before(mint, until) {
                 found = (sure, mint.write);

@@ -214,6 +214,9 @@ impl Inner {
             if let Some(dots) = write.and_then(|write| self.atomic.get_mut(&write)) {
                 dots.insert((key, dot), Named::Told);
             }
+            if let Some(value) = entry.describes_fold() {
+                self.told.push(Observation { at, what: What::Folded { key, dots: [dot, value] } });
+            }
             let cleared = if key.row == KeyRow::Head { cleared(entry) } else { Context::default() };
             let what = What::Minted { write, key, dot, stamp, context, cleared };
             self.told.push(Observation { at, what });

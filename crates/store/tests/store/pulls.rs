@@ -292,6 +292,18 @@ fn a_power_cut_at_any_point_hides_no_row_from_any_puller() {
 
 #[test]
 fn a_row_with_a_context_is_sent_beside_those_that_are_missing() {
+    send_a_row_with_a_context();
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic = "a row with a context is sent"]
+fn a_pull_that_skips_rows_with_a_context_is_noticed() {
+    meridian_types::leave_out(Some(meridian_types::Mutation::SkipContextRows));
+    send_a_row_with_a_context();
+}
+
+fn send_a_row_with_a_context() {
     let (a, b, c) = (Node::new(1), Node::new(2), Node::new(3));
     let row = a.row("ks.siblings", "k");
     let old = a.put("ks.siblings", "k", "old", WriteContext::None);
@@ -308,7 +320,7 @@ fn a_row_with_a_context_is_sent_beside_those_that_are_missing() {
     let page = c.store.pull_page(keyspace(), row.vnode, &puller, None, false, 1 << 20).unwrap();
     let mut keys: Vec<_> = page.rows.iter().map(|(_, key, _)| key.clone()).collect();
     keys.sort();
-    assert_eq!(keys, [row.key.clone(), Bytes::from(other)]);
+    assert_eq!(keys, [row.key.clone(), Bytes::from(other)], "a row with a context is sent");
     assert_eq!(page.rows_examined, 2);
     // It is listed until its context is covered by the clock's base.
     c.store.apply(&row, &old.delta, None, NOW).unwrap();
