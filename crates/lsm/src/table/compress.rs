@@ -68,6 +68,8 @@ impl Trained {
         }
         let most = samples.len() / SAMPLES_FOR_EACH;
         let dictionary = zstd::dict::from_continuous(samples, sizes, most).ok()?;
+        // Repetitive samples can give one that is too small for readers.
+        Dictionary::parse(&dictionary).ok()?;
         let mut encoder = zstd::bulk::Compressor::with_dictionary(level, &dictionary).ok()?;
         // The table says which one it is.
         encoder.include_dictid(false).ok()?;

@@ -186,3 +186,21 @@ fn compression_resumes_after_a_run_of_random_values() {
     assert!((200_000..320_000).contains(&bytes), "{bytes}");
     db.verify().unwrap();
 }
+
+/// For such values zstd returns a dictionary that is smaller than readers accept.
+#[test]
+fn repetitive_values_are_stored_with_a_trained_compression() {
+    let compression = Compression::ZstdTrained(3);
+    let trees = vec![TreeConfig { compression, block_bytes: 1 << 10, ..config("t") }];
+    let disk: Arc<dyn Fs> = Arc::new(MemFs::new());
+    let (db, _) = Db::open(disk, Path::new(DIR), DbOptions::default(), trees).unwrap();
+    let tree = db.tree("t").unwrap();
+    let value = |n: u8| meridian_base::random::mix(n.into()).to_le_bytes().repeat(4_000);
+    for rows in 8..12u8 {
+        let mut batch = WriteBatch::new();
+        (0..rows).for_each(|n| batch.put(&tree, [n], value(n)));
+        db.write(batch).unwrap();
+        db.flush().unwrap();
+        assert_eq!(tree.get_latest(&[7]).unwrap().unwrap(), value(7));
+    }
+}
