@@ -33,6 +33,7 @@ impl Core {
             if self.is_sunk(tree, through) {
                 return Ok(true);
             }
+            self.log.check()?;
             let goes_on = match self.jobs.threads.load(Ordering::Acquire) {
                 0 => self.poll_job()?,
                 _ => self.wait_for_sink(tree, seen),
