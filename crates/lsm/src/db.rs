@@ -16,6 +16,7 @@ use crate::commit::Commit;
 use crate::commit::log::Log;
 use crate::compaction::limiter::Limiter;
 use crate::error::Error;
+use crate::events::Event;
 use crate::jobs::Jobs;
 use crate::key::Seqno;
 use crate::options::{Compaction, DbOptions, MAX_TREES, RateLimit, Tiers, TreeConfig};
@@ -395,6 +396,10 @@ impl Core {
         self.now_ms.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn count(&self, event: Event) {
+        self.shared.events.count(event);
+    }
+
     /// Makes an edit durable, or stops the database.
     pub(crate) fn commit_edit(
         &self,
@@ -403,7 +408,10 @@ impl Core {
     ) -> Result<(), Error> {
         self.log.check()?;
         manifest.commit(changes).map_err(|cause| match cause {
-            full @ Error::Full { .. } => full,
+            full @ Error::Full { .. } => {
+                self.count(Event::FullManifest);
+                full
+            }
             cause => {
                 let file = manifest.path();
                 self.log.poison(Error::Poisoned { file, cause: cause.to_string() })

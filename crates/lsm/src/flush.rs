@@ -11,6 +11,7 @@ use crate::compaction::execute::{Target, write_tables, written_bytes};
 use crate::compaction::stream::{Filter, Stream};
 use crate::db::Core;
 use crate::error::Error;
+use crate::events::Event;
 use crate::key::Seqno;
 use crate::memtable::{MemCursor, Memtable};
 use crate::read::merge_iter::{Direction, MergeIter, Position, Source};
@@ -106,6 +107,7 @@ fn install(
     core.check_sealed();
     if outputs.is_empty() {
         // No table says how far the flush came. Noted before the log lets go.
+        core.count(Event::NoOutput);
         core.note_is_due();
     }
     core.note_if_room(&manifest)
@@ -155,6 +157,7 @@ pub(crate) fn trim_log(core: &Core) -> Result<(), Error> {
     });
     core.commit_edit(&mut manifest, &[Change::WalFloor { segment: floor, last }])?;
     drop(manifest);
+    core.count(Event::WalTrim);
     for id in known..floor {
         core.garbage.put(segment::path(&core.dir, id));
     }

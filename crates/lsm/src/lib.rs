@@ -37,6 +37,7 @@ mod db;
 mod digest;
 mod dir;
 mod error;
+mod events;
 mod flush;
 #[doc(hidden)]
 pub mod fuzzing;

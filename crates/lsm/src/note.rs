@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use crate::db::Core;
 use crate::error::Error;
+use crate::events::Event;
 use crate::version::edit::{Change, TableRecord};
 use crate::version::manifest::Manifest;
 use crate::version::trees;
@@ -29,7 +30,11 @@ impl Core {
     /// As [`Self::note`], for work that frees space. Only the repair of a lost manifest needs the
     /// note, so a full disk must not stay full for its sake.
     pub(crate) fn note_if_room(&self, manifest: &Manifest) -> Result<(), Error> {
-        self.note(manifest).or_else(|it| if it.is_for_want_of_room() { Ok(()) } else { Err(it) })
+        match self.note(manifest) {
+            Err(cause) if cause.is_for_want_of_room() => self.count(Event::FullNote),
+            noted => noted?,
+        }
+        Ok(())
     }
 
     /// Notes tables that the next edit adds. The note stays due, because that edit may fail.

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 
 use crate::db::Core;
+use crate::events::Event;
 use crate::key::Seqno;
 use crate::memtable::Memtable;
 use crate::tree::{Tree, View};
@@ -29,6 +30,7 @@ impl Core {
         let target = |tree: &Tree| {
             let mut active = tree.view().active.clone();
             if active.written_bytes() >= tree.config_ref().memtable_bytes {
+                self.count(Event::FullMemtable);
                 self.seal(tree, last);
                 active = tree.view().active.clone();
             }
@@ -66,6 +68,7 @@ impl Core {
             used.max_by_key(|tree| tree.view().active.bytes()).cloned()
         };
         if let Some(largest) = largest {
+            self.count(Event::Relief);
             self.seal(&largest, last);
         }
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::commit::tail::WalStats;
 use crate::db::Core;
+use crate::events::Event;
 use crate::options::LEVELS;
 use crate::table::cache::CacheStats;
 use crate::tree::Tree;
@@ -272,8 +273,8 @@ pub(crate) fn of(core: &Core) -> DbStats {
         cache: core.cache.stats(),
         memtable_bytes: core.shared.supply.allocated() as u64,
         snapshots: core.shared.snapshots.len() as u64,
-        slowdowns: core.jobs.slowdowns.load(Ordering::Relaxed),
-        stops: core.jobs.stops.load(Ordering::Relaxed),
+        slowdowns: core.shared.events.get(Event::Slowdown),
+        stops: core.shared.events.get(Event::Stop),
         rate_limit: core.limiter.rate(),
         job_failures: core.jobs.failures.load(Ordering::Relaxed),
         last_job_failure: core.jobs.last_failure().map(|cause| cause.to_string()),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::commit::visible::Visible;
 use crate::error::Error;
+use crate::events::{Event, Events};
 use crate::key::{Seqno, ValueKind};
 use crate::memtable::{MemCursor, Memtable, Supply};
 use crate::options::{LEVELS, MAX_OPERAND_CHAIN, TreeConfig};
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     /// Bytes of all memtables.
     pub(crate) supply: Arc<Supply>,
     pub(crate) rows: RowCache,
+    pub(crate) events: Events,
 }
 
 impl Shared {
@@ -43,6 +45,7 @@ impl Shared {
             snapshots: SnapshotList::default(),
             supply: Arc::default(),
             rows: RowCache::default(),
+            events: Events::default(),
         }
     }
 
@@ -376,6 +379,7 @@ impl Tree {
         if is_here && room {
             let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
             active.insert(key, newest, kind, value.unwrap_or_default());
+            self.inner.shared.events.count(Event::Collapse);
         }
     }
 

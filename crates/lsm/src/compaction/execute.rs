@@ -11,6 +11,7 @@ use super::outputs::Outputs;
 use super::stream::Stream;
 use crate::db::Core;
 use crate::error::Error;
+use crate::events::Event;
 use crate::flush::forsake;
 use crate::key::{ValueKind, kind_of};
 use crate::options::{Compression, SMALL_TABLE_BYTES, TreeConfig};
@@ -46,6 +47,7 @@ fn carry_out(core: &Core, tree: &Tree, choice: &Choice) -> Result<(), Error> {
             if compression(&tree.config(), &version, choice) != tree.config().compression => {}
         Action::Move => return move_tables(core, tree, &inputs, choice.output),
         Action::Drop => {
+            core.count(Event::Drop);
             tree.counters().drops.fetch_add(inputs.len() as u64, Ordering::Relaxed);
             return exchange(core, tree, &inputs, &[], choice.output);
         }
@@ -202,6 +204,7 @@ fn exchange(
         return Ok(());
     }
     // No table says that the inputs are replaced.
+    core.count(Event::NoOutput);
     core.note_is_due();
     core.note_if_room(&manifest)
 }
@@ -220,6 +223,7 @@ fn move_tables(core: &Core, tree: &Tree, tables: &[Arc<Table>], level: usize) ->
     let added: Vec<_> = tables.iter().map(|table| (level, table.clone())).collect();
     let moved: Vec<u64> = moved.collect();
     replace_version(core, tree, &mut manifest, changes, &moved, &added)?;
+    core.count(Event::Move);
     tree.counters().moved(level, tables.iter().map(|table| table.record.bytes).sum());
     Ok(())
 }

@@ -18,6 +18,7 @@ use crate::blob::reader::BlobFile;
 use crate::blob::writer::BlobWriter;
 use crate::db::Core;
 use crate::error::Error;
+use crate::events::Event;
 use crate::key::{ValueKind, is_apart, kind_of, pack, pack_apart, seqno_of};
 use crate::options::{BLOB_FILE_TABLES, Compression, TreeConfig};
 use crate::table::filter_bits::Runs;
@@ -123,6 +124,7 @@ impl<'a, C: Deref<Target = Core>> Outputs<'a, C> {
         if !self.collect.contains(&file) {
             return self.writer()?.add(key, tag, stored);
         }
+        self.core.count(Event::BlobCollection);
         let value = self.version.apart_once(key, stored)?;
         self.put(key, pack(seqno_of(tag), ValueKind::Put), &value)
     }

@@ -25,6 +25,7 @@ use crate::compaction::sink::choose as choose_sink;
 use crate::compaction::view::{Claim, LevelsView};
 use crate::db::Core;
 use crate::error::Error;
+use crate::events::Event;
 use crate::flush;
 use crate::options::WAL_SEGMENTS_KEPT;
 use crate::table::garbage::table_of;
@@ -66,9 +67,7 @@ pub(crate) struct Jobs {
     debt_nanos: AtomicU64,
     /// Held by the writer that is being delayed.
     delayed: Mutex<()>,
-    pub(crate) slowdowns: AtomicU64,
     pub(crate) slowdown_nanos: AtomicU64,
-    pub(crate) stops: AtomicU64,
     pub(crate) failures: AtomicU64,
 }
 
@@ -227,6 +226,7 @@ impl Core {
                 compact(self, &tree, &choice)
             }
             Job::Part(merge, part) => {
+                self.count(Event::SharedPart);
                 merge.run(self, part);
                 Ok(())
             }
@@ -294,9 +294,10 @@ impl Core {
         if !merge.is_parted() {
             return merge.finish(self);
         }
+        self.count(Event::Parts);
         self.jobs.running.lock().parted.push(merge.clone());
         self.jobs.notify();
-        let outcome = merge.finish(self);
+        let outcome = merge.finish(self).inspect_err(|_cause| self.count(Event::FailedParts));
         self.jobs.running.lock().parted.retain(|other| !Arc::ptr_eq(other, merge));
         outcome
     }

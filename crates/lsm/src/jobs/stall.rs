@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::compaction::choice::slowdown_runs;
 use crate::db::Core;
 use crate::error::Error;
+use crate::events::Event;
 use crate::options::{
     Compaction, L0_SLOWDOWN_FACTOR, L0_STOP_FACTOR, PENDING_SLOWDOWN_BYTES, PENDING_STOP_BYTES,
     SEALED_SLOWDOWN, SEALED_STOP,
@@ -125,7 +126,7 @@ impl Core {
                 }
                 Pressure::Stop => {
                     if !stopped {
-                        self.jobs.stops.fetch_add(1, Ordering::Relaxed);
+                        self.count(Event::Stop);
                         stopped = true;
                     }
                     let mut waited = Ok(seen);
@@ -164,7 +165,7 @@ impl Core {
 
     fn delay(&self, part: u64, bytes: u64) {
         let jobs = &self.jobs;
-        jobs.slowdowns.fetch_add(1, Ordering::Relaxed);
+        self.count(Event::Slowdown);
         if jobs.threads.load(Ordering::Acquire) == 0 {
             return;
         }

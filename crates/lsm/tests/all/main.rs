@@ -3,6 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;
+mod history;
+#[path = "../random/mod.rs"]
+mod random;
 
 mod amplification;
 mod backfill;
