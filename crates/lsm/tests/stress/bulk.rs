@@ -34,9 +34,18 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// Fills the keys that have no value, and sometimes writes some of them before it installs them.
     pub fn backfill(&mut self) -> Result<(), Error> {
-        let (db, tree) = (&self.round.db, self.random.below(PLAIN));
+        let (tree, older) = (self.random.below(PLAIN), self.round.db.snapshot());
+        // The writes put both snapshots outside the span in which either answer is right.
+        self.write(Some(INGESTED))?;
+        self.fill_absent_keys(tree)?;
+        self.write(Some(INGESTED))?;
+        self.read_back(tree, &older)
+    }
+
+    /// Sometimes it writes some of the keys before it installs them.
+    fn fill_absent_keys(&mut self, tree: usize) -> Result<(), Error> {
+        let db = &self.round.db;
         let since = db.snapshot().uncached();
         let (mut file, stored) = (db.backfill(self.tree(tree), &since), self.stored(tree, &since)?);
         let since = { since }.seqno();
@@ -61,7 +70,11 @@ impl Lane<'_> {
         if self.random.one_in(2) {
             (0..=self.random.below(4)).try_for_each(|_| self.write(Some(tree)))?;
             durable = db.visible_seqno();
-            if self.random.one_in(3) { db.flush()? } else { db.sync()? }
+            match self.random.below(3) {
+                0 => db.sync()?,
+                1 => db.flush()?,
+                _ => db.compact(self.tree(tree).name())?,
+            }
         }
         pause(&mut self.random, 5_000);
         let (mut ledger, filled) = (self.ledger(), changes.len());

@@ -84,7 +84,7 @@ impl<'a> Lane<'a> {
         if self.random.one_in(4) { 0 } else { self.random.below(KEYS) }
     }
 
-    /// Writes a batch to a few trees, or puts and operands to the given one.
+    /// Writes a batch to a few trees, or a small one to the given tree.
     pub fn write(&mut self, only: Option<usize>) -> Result<(), Error> {
         let (mut ledger, mut batch, mut changes) = (self.ledger(), WriteBatch::new(), Vec::new());
         let trees = [(); 3].map(|()| only.unwrap_or_else(|| self.any_tree()));
@@ -171,6 +171,20 @@ impl<'a> Lane<'a> {
             .zip(values)
             .for_each(|(key, value)| ledger.check(read, &span, Change { tree, key, value }));
         self.round.coverage.count("Read", true);
+        Ok(())
+    }
+
+    /// Reads all its keys in a tree, each at an older snapshot and then as of now.
+    pub fn read_back(&self, tree: usize, older: &Snapshot) -> Result<(), Error> {
+        let (now, ledger) = (self.round.db.snapshot(), self.ledger());
+        for (number, at) in (0..KEYS).flat_map(|number| [(number, older), (number, &now)]) {
+            let value = self.tree(tree).get(&key(self.number, number), at)?.as_deref().map(decode);
+            ledger.check(
+                "read_back",
+                &(at.seqno()..=at.seqno()),
+                Change { tree, key: number, value },
+            );
+        }
         Ok(())
     }
 

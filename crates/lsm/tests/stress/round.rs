@@ -73,9 +73,16 @@ impl Database {
     }
 
     fn open<'a>(&'a self, random: &mut Random, coverage: &'a Coverage) -> Round<'a> {
-        let (options, disk) = (random.options(2 << 10), Arc::new(self.disk.clone()));
-        let (sync, configs) =
-            (options.sync, (0..OWN).map(|tree| config(0, tree, random)).collect());
+        let (mut options, disk) = (random.options(2 << 10), Arc::new(self.disk.clone()));
+        let mut configs = Vec::from_iter((0..OWN).map(|tree| config(0, tree, random)));
+        // Independent limits would rarely leave all sealing to the limit on their total.
+        if random.one_in(3) {
+            options.memtable_total_bytes = 1 << 20;
+            options.wal_segment_bytes += 4 << 20;
+            options.wal_segment_age += Duration::from_secs(1);
+            configs.iter_mut().for_each(|config| config.memtable_bytes += 1 << 20);
+        }
+        let sync = options.sync;
         let (db, recovery) = Db::open(disk, "/db".as_ref(), options, configs).unwrap();
         assert!(recovery.lost.is_empty() && recovery.lost_tables.is_empty(), "{recovery:?}");
         assert!(recovery.last_seqno >= self.promised, "{} is lost: {recovery:?}", self.promised);
@@ -106,7 +113,7 @@ impl Database {
             coverage,
             hot_tree: random.below(OWN),
             rest_one_in: random.pick(&[10, 1_000, 1_000]),
-            large_one_in: random.pick(&[3, 30, 1_000]),
+            large_one_in: random.pick(&[2, 10, 1_000]),
             upkeep_one_in: random.pick(&[1, 5, 50]),
             disk: &self.disk,
             sync,
@@ -198,7 +205,7 @@ impl Round<'_> {
 
     fn run(&self, random: &mut Random, cuts_power: bool) {
         self.watch_syncs(random.pick(&[0, 0, 200, 2_000]));
-        PREEMPT_ONE_IN.store(random.pick(&[1_000, 10_000, usize::MAX]), SeqCst);
+        PREEMPT_ONE_IN.store(random.pick(&[100, 300, 3_000, usize::MAX]), SeqCst);
         let threads = random.below(5);
         let workers = (threads > 0).then(|| Workers::start(&self.db, threads).unwrap());
         // Workers look for deleted data every five seconds.
