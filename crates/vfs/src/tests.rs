@@ -368,3 +368,23 @@ proptest! {
         }
     }
 }
+
+/// A rename moves a file, not a name, so it cannot publish an earlier file that had the same name.
+#[test]
+fn a_power_cut_renames_no_other_file() {
+    let (fs, dir) = (MemFs::new(), Path::new("/d"));
+    let (new, current) = (dir.join("new"), dir.join("current"));
+    let write = |path: &Path, bytes: &[u8]| {
+        let file = fs.create(path).unwrap();
+        file.append(bytes).unwrap();
+        file.sync_data().unwrap();
+    };
+    write(&current, b"old");
+    write(&new, b"abandoned");
+    fs.sync_dir(dir).unwrap();
+    write(&new, b"whole");
+    fs.rename(&new, &current).unwrap();
+    let left = |seed| read_all(&fs.crash_clone(CrashChoice::Torn(seed)), &current).unwrap();
+    let outcomes = std::collections::BTreeSet::from_iter((0..64).map(left));
+    assert_eq!(Vec::from_iter(outcomes), [&b"old"[..], b"whole"]);
+}

@@ -81,7 +81,10 @@ pub(super) fn fork(fs: &MemFs) -> MemFs {
     let (live, durable) = (copies_of(&names.live), copies_of(&names.durable));
     let pending = names.pending.iter().map(|change| match change {
         NameChange::Link(path, inode) => NameChange::Link(path.clone(), copy(inode)),
-        other => other.clone(),
+        NameChange::Rename(from, to, inode) => {
+            NameChange::Rename(from.clone(), to.clone(), copy(inode))
+        }
+        NameChange::Unlink(_) => change.clone(),
     });
     let pending = pending.collect();
     let fork =

@@ -66,7 +66,7 @@ type InodeRef = Arc<Mutex<Inode>>;
 enum NameChange {
     Link(PathBuf, InodeRef),
     Unlink(PathBuf),
-    Rename(PathBuf, PathBuf),
+    Rename(PathBuf, PathBuf, InodeRef),
 }
 
 impl NameChange {
@@ -74,7 +74,7 @@ impl NameChange {
         let within = |path: &Path| path.parent() == Some(dir);
         match self {
             Self::Link(path, _) | Self::Unlink(path) => within(path),
-            Self::Rename(from, to) => within(from) || within(to),
+            Self::Rename(from, to, _) => within(from) || within(to),
         }
     }
 
@@ -86,9 +86,11 @@ impl NameChange {
             Self::Unlink(path) => {
                 names.remove(path);
             }
-            Self::Rename(from, to) => {
-                if let Some(inode) = names.remove(from) {
-                    names.insert(to.clone(), inode);
+            Self::Rename(from, to, inode) => {
+                // If the file's creation was lost, an earlier file may still have its name.
+                if names.get(from).is_some_and(|named| Arc::ptr_eq(named, inode)) {
+                    names.remove(from);
+                    names.insert(to.clone(), inode.clone());
                 }
             }
         }
@@ -350,8 +352,8 @@ impl Fs for MemFs {
         self.check_power(Op::Rename, from)?;
         let mut names = self.shared.names.lock();
         let inode = names.live.remove(from).ok_or_else(|| missing(Op::Rename, from))?;
-        names.live.insert(to.to_path_buf(), inode);
-        names.pending.push(NameChange::Rename(from.to_path_buf(), to.to_path_buf()));
+        names.live.insert(to.to_path_buf(), inode.clone());
+        names.pending.push(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), inode));
         Ok(())
     }
 
