@@ -19,7 +19,7 @@ use crate::table::reader::Table;
 use crate::version::manifest::Manifest;
 use crate::version::state::State;
 use crate::version::trees;
-use crate::wal::reader::{Head, SegmentReader};
+use crate::wal::reader::SegmentReader;
 use crate::wal::segment;
 use crate::wal::writer::WalWriter;
 
@@ -85,8 +85,9 @@ impl Db {
         let core: &Core = &self.core;
         let manifest = core.manifest.lock();
         core.log.sync()?;
-        core.log.rotate()?;
+        // Before the rotation: later writes become durable in a segment that is not linked.
         let seqno = core.log.durable();
+        core.log.rotate()?;
         let end = core.log.segment();
         let state = manifest.state().clone();
         let mut tables = Vec::new();
@@ -97,10 +98,7 @@ impl Db {
             core.fs.hard_link(&segment::path(&core.dir, id), &segment::path(dir, id))?;
         }
         // The segment that goes on here begins and ends there, and vouches for the one before.
-        let here = SegmentReader::open(&*core.fs, &core.dir, end)?;
-        let Head::Sound(header) = here.head() else {
-            return Err(Error::corruption(here.path(), 0, "the segment's header is damaged"));
-        };
+        let header = SegmentReader::header(&*core.fs, &core.dir, end)?;
         WalWriter::begin(core.fs.clone(), dir, end, header.previous_len, seqno)
             .map_err(Error::from)?;
         let segments = end - state.wal_floor;

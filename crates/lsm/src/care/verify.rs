@@ -90,20 +90,17 @@ fn verify_manifest(core: &Core) -> Result<(u64, u64), Error> {
 
 fn verify_segment(core: &Core, id: u64) -> Result<Option<u64>, Error> {
     let needed = || core.manifest.lock().state().wal_floor <= id;
-    let open = |id| SegmentReader::open(&*core.fs, &core.dir, id);
-    let (here, next) = match (open(id), open(id + 1)) {
-        (Ok(here), Ok(next)) => (here, next),
-        (Err(cause), _) | (_, Err(cause)) if needed() => return Err(cause),
-        _ => return Ok(None),
+    let (fs, dir) = (&*core.fs, &core.dir);
+    let opened = SegmentReader::header(fs, dir, id).and_then(|_| {
+        Ok((SegmentReader::open(fs, dir, id)?, SegmentReader::header(fs, dir, id + 1)?))
+    });
+    let (here, next) = match opened {
+        Ok(opened) => opened,
+        Err(cause) if needed() => return Err(cause),
+        Err(_removed) => return Ok(None),
     };
-    for reader in [&here, &next] {
-        if !matches!(reader.head(), Head::Sound(_)) {
-            return Err(Error::corruption(reader.path(), 0, "the segment's header is damaged"));
-        }
-    }
-    let Head::Sound(header) = next.head() else { return Ok(None) };
-    here.replay(Some(header.previous_len), &mut Strict)?;
-    Ok(Some(header.previous_len))
+    here.replay(Some(next.previous_len), &mut Strict)?;
+    Ok(Some(next.previous_len))
 }
 
 /// Reads the log of a database that nobody has open. The last segment may end in a torn tail.

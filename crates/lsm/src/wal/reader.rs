@@ -101,6 +101,19 @@ impl SegmentReader {
         Ok(reader)
     }
 
+    /// Reads only the header, which must be durable. The segment may be the one that is being
+    /// written, whose length can change at any time.
+    pub(crate) fn header(fs: &dyn Fs, dir: &Path, id: u64) -> Result<SegmentHeader, Error> {
+        let path = segment::path(dir, id);
+        let file = fs.open(&path)?;
+        let len = file.len()?;
+        let reader = Self { path, file, id, len, used: 0, head: Head::Absent };
+        match reader.read_head()? {
+            Head::Sound(header) => Ok(header),
+            _ => Err(Error::corruption(reader.path, 0, "the segment's header is damaged")),
+        }
+    }
+
     pub(crate) const fn head(&self) -> Head {
         self.head
     }

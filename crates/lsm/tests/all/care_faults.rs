@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_lsm::{Db, Error, backup};
+use meridian_lsm::{Db, DbOptions, Error, backup};
 use meridian_vfs::{CrashChoice, Fault, FaultFs, FaultRule, Fs, MemFs, Op};
 use parking_lot::Mutex;
 
 use crate::common::oracle::{State, Write, apply, batch, key, read_all, trees};
-use crate::common::{open_small, open_small_in};
+use crate::common::{open_small, open_small_in, open_with};
 
 fn round(number: u8) -> Vec<Write> {
     vec![
@@ -235,5 +236,28 @@ fn a_power_cut_leaves_the_source_and_whole_copies_or_none() {
         }
         assert!(made > 0, "{verb:?}");
         drop(db);
+    }
+}
+
+/// The WAL truncates a segment when it begins the next one.
+#[test]
+fn the_wal_may_rotate_during_any_read_of_a_verification() {
+    for nth in 0.. {
+        let faults = FaultFs::new(Arc::new(MemFs::new()));
+        let options = DbOptions { wal_segment_bytes: 1, ..DbOptions::default() };
+        let (db, _) = open_with(&(Arc::new(faults.clone()) as _), options, &["a", "b"]);
+        let (writer, reads) = (db.clone(), Arc::new(AtomicU64::new(0)));
+        let rotate = move || writer.write(batch(&trees(&writer), &round(0))).unwrap();
+        let _commits = [rotate(), rotate()];
+        let counted = reads.clone();
+        faults.make_cold(move || {
+            if counted.fetch_add(1, Ordering::Relaxed) == nth {
+                rotate();
+            }
+        });
+        db.verify().unwrap();
+        if reads.load(Ordering::Relaxed) <= nth {
+            break;
+        }
     }
 }
