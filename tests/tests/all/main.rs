@@ -5,6 +5,7 @@
 mod api;
 mod backup;
 mod build;
+mod busy_tables;
 mod caches;
 mod chaos_application;
 mod chaos_reports;

@@ -2,14 +2,28 @@
 
 use anyhow::{Context, Result};
 use meridian_tests::sockets::{Resp, http, resp};
-use meridian_tests::{Cluster, eventually};
+use meridian_tests::{Cluster, Node, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 
-fn pids(cluster: &Cluster) -> Result<Vec<Pid>> {
+pub(crate) fn pids(cluster: &Cluster) -> Result<Vec<Pid>> {
     let status = cluster.meridian(&["dev", "status"])?;
     let nodes = status["nodes"].as_array().context("dev status lists nodes")?;
     let pid = |node: &serde_json::Value| Pid::from_raw(node["pid"].as_i64()?.try_into().ok()?);
     Ok(nodes.iter().filter_map(pid).collect())
+}
+
+/// Kills all nodes at once by their `running` processes, and starts them again.
+pub(crate) async fn kill_and_restart(
+    cluster: &Cluster,
+    nodes: &[Node],
+    running: Vec<Pid>,
+) -> Result<()> {
+    running.into_iter().try_for_each(|pid| kill_process(pid, Signal::KILL))?;
+    eventually("the nodes are dead", async || pids(cluster).is_ok_and(|it| it.is_empty())).await?;
+    for node in nodes {
+        cluster.meridian(&["dev", "start", &node.name])?;
+    }
+    cluster.wait_until_whole().await
 }
 
 /// Kills every node the moment that a write is acknowledged, and reads the writes back.
@@ -26,13 +40,7 @@ async fn kill_all_after_writes(topology: &'static str, rounds: u32) -> Result<()
         for key in &keys {
             assert_eq!(connection.tell(&["SET", key, "value"])?, "+OK");
         }
-        running.into_iter().try_for_each(|pid| kill_process(pid, Signal::KILL))?;
-        eventually("the nodes are dead", async || pids(&cluster).is_ok_and(|pids| pids.is_empty()))
-            .await?;
-        for node in &nodes {
-            cluster.meridian(&["dev", "start", &node.name])?;
-        }
-        cluster.wait_until_whole().await?;
+        kill_and_restart(&cluster, &nodes, running).await?;
         for key in &keys {
             let answers =
                 async || resp(address, &["GET", key]).is_ok_and(|it| !it.starts_with('-'));
