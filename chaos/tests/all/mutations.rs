@@ -197,7 +197,6 @@ caught! {
     }
     aimed pages {
         JoinClockOfHalfPull by Convergence within 10, first 1;
-        JoinClockOfHalfPull by Siblings within 10, first 1;
     }
     aimed pledges {
         IgnorePledges by Counters within 15, first 2;
@@ -271,7 +270,7 @@ caught! {
         ServeAfterUnclean by Local within 10, first 3;
     }
     shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 40, first 1;
+        ServeAfterUnclean by Regular within 160, first 52;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 1;

@@ -19,7 +19,6 @@ fn assert_half_is_useful(load: &Load, peak: u64, seed: u64) {
     let cpu = (scenario.sim - WARM).0 * scenario.shape.topology().nodes().len() as u64;
     let left = cpu - load.refused * scenario.node.cpu_per_refusal.unwrap().0;
     let percent = 100 * load.good * cpu / (peak * left);
-    println!("seed {seed}: {percent} % of the time that refusals leave is useful");
     assert!(percent >= 50, "seed {seed}: {percent} % with a peak of {peak}: {load:?}");
 }
 
