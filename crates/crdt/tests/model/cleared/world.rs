@@ -5,7 +5,6 @@ use std::fmt;
 
 use bytes::Bytes;
 use meridian_crdt::{Context, Delta, Dot, DotSet, Row, VnodeClock};
-use meridian_types::Millis;
 
 use super::Mutation;
 use super::history::{History, Op};

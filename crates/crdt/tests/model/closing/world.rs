@@ -6,7 +6,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row};
-use meridian_types::{Hlc, Incarnation, Millis, NodeId};
+use meridian_types::{Hlc, Incarnation, NodeId};
 
 use super::Mutation;
 use super::history::{History, Op, TO_ITS_END};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Row, VnodeClock};
-use meridian_types::{Hlc, Millis};
+use meridian_types::Hlc;
 
 use super::history::{History, Loss, Op};
 use super::mutations::Mutation;

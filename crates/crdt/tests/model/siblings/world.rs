@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Row};
-use meridian_types::{Hlc, Millis};
+use meridian_types::Hlc;
 
 use super::history::{History, Op};
 use super::mutations::Mutation;
