@@ -63,6 +63,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
 - 68 MiB for cached merge results above 64 KiB
 - Running merges, each counted as 16 times its input, and an Automerge compaction: together up to the budget
+- A quarter of the budget for the sandboxes and the compiled code of the merge functions that were used last
 
 ## Aliases
 
