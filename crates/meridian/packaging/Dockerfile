@@ -1,6 +1,6 @@
 # Build from the repository root:
 #
-#     docker build -f crates/meridian/packaging/Dockerfile -t meridian:0.1.3 .
+#     docker build -f crates/meridian/packaging/Dockerfile -t meridian:0.1.4 .
 
 FROM rust:1.100-trixie AS build
 WORKDIR /src
