@@ -69,7 +69,7 @@ impl Authority {
         let key = KeyPair::generate().map_err(TlsError::invalid)?;
         // Distinct subjects keep the old and the new CA apart during a rotation.
         let tail = key.public_key_raw().iter().rev().take(4);
-        let id: String = tail.map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(Vec::from_iter(tail.copied()));
         let mut params = params(&format!("Meridian CA {id}"), Vec::new(), valid_for)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

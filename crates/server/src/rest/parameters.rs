@@ -8,8 +8,7 @@ use bytes::Bytes;
 use meridian_service::RequestError;
 use meridian_types::ConsistencyLevel;
 use percent_encoding::percent_decode_str;
-use schemars::schema::{InstanceType, Schema, SchemaObject};
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use super::problem::invalid;
 use super::route::SchemaOf;
@@ -85,23 +84,16 @@ pub(super) fn pairs(uri: &Uri) -> impl Iterator<Item = (Cow<'_, str>, &str)> {
 }
 
 fn level(_: &mut SchemaGenerator) -> Schema {
-    let enum_values = Some(ConsistencyLevel::EVERY.iter().map(|it| it.name().into()).collect());
-    let instance_type = Some(InstanceType::String.into());
-    SchemaObject { instance_type, enum_values, ..SchemaObject::default() }.into()
+    let names = Vec::from_iter(ConsistencyLevel::EVERY.iter().map(|it| it.name()));
+    json_schema!({ "type": "string", "enum": names })
 }
 
 fn uuid(_: &mut SchemaGenerator) -> Schema {
-    let (instance_type, format) = (Some(InstanceType::String.into()), Some("uuid".to_owned()));
-    SchemaObject { instance_type, format, ..SchemaObject::default() }.into()
+    json_schema!({ "type": "string", "format": "uuid" })
 }
 
 fn matching(pattern: &str) -> Schema {
-    let mut schema = SchemaObject {
-        instance_type: Some(InstanceType::String.into()),
-        ..SchemaObject::default()
-    };
-    schema.string().pattern = Some(pattern.to_owned());
-    schema.into()
+    json_schema!({ "type": "string", "pattern": pattern })
 }
 
 pub(super) const CONSISTENCY: Parameter = Parameter {

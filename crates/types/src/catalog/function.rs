@@ -18,7 +18,7 @@ pub struct ModuleId(pub [u8; 32]);
 
 impl fmt::Display for ModuleId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -46,15 +46,7 @@ impl FromStr for ModuleId {
     type Err = NoModuleId;
 
     fn from_str(text: &str) -> Result<Self, NoModuleId> {
-        let mut id = [0; 32];
-        if text.len() != 2 * id.len() || !text.is_ascii() {
-            return Err(NoModuleId);
-        }
-        for (at, byte) in id.iter_mut().enumerate() {
-            let digits = &text[2 * at..2 * at + 2];
-            *byte = u8::from_str_radix(digits, 16).map_err(|_no_digits| NoModuleId)?;
-        }
-        Ok(Self(id))
+        hex::FromHex::from_hex(text).map(Self).or(Err(NoModuleId))
     }
 }
 

@@ -9,7 +9,7 @@ use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use meridian_types::Limits;
 use schemars::SchemaGenerator;
-use schemars::r#gen::SchemaSettings;
+use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::Desk;
@@ -37,7 +37,7 @@ async fn serve(State(desk): State<Desk>) -> Response {
 }
 
 pub(super) fn document(routes: &[Route], limits: &Limits) -> Value {
-    let settings = SchemaSettings::draft2019_09().with(|it| it.definitions_path = SCHEMAS.into());
+    let settings = SchemaSettings::draft2020_12().with(|it| it.definitions_path = SCHEMAS.into());
     let mut writer = Writer { types: settings.into_generator(), messages: Messages::load() };
     let mut paths = json!({});
     for route in routes {
@@ -45,7 +45,7 @@ pub(super) fn document(routes: &[Route], limits: &Limits) -> Value {
         paths[path][method] = writer.operation(route, limits);
     }
     let mut schemas = writer.messages.into_schemas();
-    schemas.extend(writer.types.take_definitions().into_iter().map(|(name, it)| (name, json!(it))));
+    schemas.extend(writer.types.take_definitions(true));
     let mut schemas = Value::Object(schemas);
     constraints::constrain_schemas(&mut schemas, limits);
     // An admin operation reads a missing body as `{}`.
