@@ -103,7 +103,7 @@ func (t *Table) AtomicBatch(ctx context.Context, writes ...Write) error {
 	if slices.ContainsFunc(writes, Write.needsCommit) {
 		return t.commit(ctx, writes)
 	}
-	// Older nodes have only this request, and it is repeatable at every level.
+	// This request is repeatable at every level.
 	items, err := t.encodeWrites(writes)
 	if err != nil || len(items) == 0 {
 		return err

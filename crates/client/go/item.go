@@ -86,10 +86,7 @@ func DeleteItem(key sortkey.Key, options ...WriteOption) ItemWrite {
 
 // TouchItem gives an item the [TTL] in its options, or else removes its expiry.
 func TouchItem(key sortkey.Key, options ...WriteOption) ItemWrite {
-	w := newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Touch{Touch: true}}, key, options)
-	// Without an expiry, release 0.1.1 would take a conditional touch for a check.
-	w.message.Expiry = cmp.Or(w.message.Expiry, &pb.Expiry{Kind: pb.Expiry_KIND_NEVER})
-	return w
+	return newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Touch{Touch: true}}, key, options)
 }
 
 // CheckItem makes a batch depend on an item that it does not write.

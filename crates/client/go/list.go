@@ -3,7 +3,6 @@ package meridian
 import (
 	"cmp"
 	"context"
-	"errors"
 
 	pb "meridian.example/meridian/meridianpb"
 )
@@ -49,13 +48,7 @@ func (l List) Pop(ctx context.Context, side Side, count int) ([][]byte, error) {
 // Move moves one element to a list of the same table and returns it, or fails with [ErrNotFound].
 func (l List) Move(ctx context.Context, from Side, destination string, to Side) ([]byte, error) {
 	move := &pb.ListCommand_Move{From: pb.ListSide(from), Destination: []byte(destination), To: pb.ListSide(to)}
-	command := &pb.ListCommand{Operation: &pb.ListCommand_Move_{Move: move}}
-	done, err := l.run(ctx, identified, command)
-	// Release 0.1.1 refuses the write id of a move between slots.
-	var refusal *Error
-	if errors.As(err, &refusal) && refusal.detail.GetArgument().GetWhat() == "write_id" {
-		done, err = l.run(ctx, atMostOnce, command)
-	}
+	done, err := l.run(ctx, identified, &pb.ListCommand{Operation: &pb.ListCommand_Move_{Move: move}})
 	if len(done.GetValues()) == 0 {
 		return nil, cmp.Or(err, ErrNotFound)
 	}

@@ -1,12 +1,10 @@
 package meridian
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"iter"
-	"slices"
 	"time"
 
 	pb "meridian.example/meridian/meridianpb"
@@ -46,16 +44,8 @@ func (p Partition) GetMany(ctx context.Context, keys ...sortkey.Key) (_ []Item, 
 			return nil, err
 		}
 	}
-	slices.SortFunc(wanted, bytes.Compare)
-	// Release 0.1.1 ignores SortKeys, and returns the whole range.
-	bounds := &pb.SortKeyRange{Start: wanted[0], End: slices.Concat(wanted[len(wanted)-1], []byte{0})}
 	return Collect(paged(func(cursor []byte) (Page[Item], error) {
-		page, err := p.read(ctx, &pb.ReadItemsRequest{Range: bounds, SortKeys: wanted, Cursor: cursor})
-		page.Items = slices.DeleteFunc(page.Items, func(item Item) bool {
-			_, isWanted := slices.BinarySearchFunc(wanted, []byte(item.SortKey), bytes.Compare)
-			return !isWanted
-		})
-		return page, err
+		return p.read(ctx, &pb.ReadItemsRequest{SortKeys: wanted, Cursor: cursor})
 	}))
 }
 
@@ -71,8 +61,7 @@ func (p Partition) Count(ctx context.Context, r Range) (count uint64, _ error) {
 		if err != nil {
 			return 0, err
 		}
-		// Release 0.1.1 returns the items instead.
-		count += page.Count + uint64(len(page.Items))
+		count += page.Count
 		if cursor = page.Next; cursor == nil {
 			return count, nil
 		}

@@ -7,8 +7,8 @@
 // `authorization` metadata of a unary call. The node sends `limits` at once. Until they have
 // arrived, the client sends nothing on the stream and makes unary calls. If the stream ends first,
 // with any status, the client goes on with unary calls, which report a real fault themselves, and
-// tries again after 10 seconds or on a new connection. That covers wrong credentials, and nodes
-// (0.1.2) and proxies without this service. A proxy that buffers streams never delivers `limits`.
+// tries again after 10 seconds or on a new connection. That covers wrong credentials, and
+// proxies without this service. A proxy that buffers streams never delivers `limits`.
 //
 // Sizes. A call that exceeds `limits.batch_bytes` on its own is made as a unary call. A large
 // response comes in parts, between which other replies pass. No message of the node exceeds 1 MiB.

@@ -241,7 +241,7 @@ type ReadItemsResponse struct {
 	Items []*Item                `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	// Unset on the last page. Any page can be short or empty.
 	Next []byte `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"`
-	// With `count_only`, the number of items in this page. Release 0.1.1 returns the items instead.
+	// With `count_only`, the number of items in this page.
 	Count         uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

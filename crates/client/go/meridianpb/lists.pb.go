@@ -77,7 +77,7 @@ type ListRequest struct {
 	Table       string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
 	Command     *ListCommand           `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
 	Consistency Consistency            `protobuf:"varint,3,opt,name=consistency,proto3,enum=meridian.v1.Consistency" json:"consistency,omitempty"`
-	// A 16-byte idempotency key. Release 0.1.1 refuses it for a move between slots.
+	// A 16-byte idempotency key.
 	WriteId       []byte `protobuf:"bytes,4,opt,name=write_id,json=writeId,proto3,oneof" json:"write_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

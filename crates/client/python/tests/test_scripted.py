@@ -28,7 +28,7 @@ APPLIED, CONFLICT, LOST = pb.WriteResponse(applied=True), pb.WriteResponse(), No
 class ScriptedNode(grpc.GenericRpcHandler):
     """Answers from `script` and records the requests. Without `routes` it has no discovery.
 
-    Like a node on 0.1.2, it has no stream of calls.
+    Like some proxies, it has no stream of calls.
     """
 
     def __init__(self, script: list[Message | None]) -> None:

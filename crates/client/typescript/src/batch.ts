@@ -3,7 +3,7 @@
 import type { BoundedResult } from "./bounded.js";
 import { type Data, int64, positive, type Schemas, toJson } from "./encoding.js";
 import { refusedRepeat } from "./errors.js";
-import { type BatchResult, encodeWrite, type ItemWrite, withTypedBounds } from "./partition.js";
+import { type BatchResult, encodeWrite, type ItemWrite } from "./partition.js";
 import { json, post } from "./request.js";
 import type { Scope } from "./scope.js";
 import type { Write } from "./table.js";
@@ -22,14 +22,8 @@ export function isKeyWrite(step: BatchStep): step is Write {
   return "value" in step;
 }
 
-export function commit(scope: Scope, given: readonly BatchStep[], local: boolean | undefined): Promise<AtomicBatchResult> {
-  return withTypedBounds((isTyped) => {
-    const steps = given.map((it) => ({ table: it.table ?? scope.name, key: toJson(it.key), ...encodeAction(it, isTyped) }));
-    return send(scope, steps, local);
-  });
-}
-
-function send(scope: Scope, steps: Schemas["BatchStep"][], local: boolean | undefined): Promise<AtomicBatchResult> {
+export async function commit(scope: Scope, given: readonly BatchStep[], local: boolean | undefined): Promise<AtomicBatchResult> {
+  const steps = given.map((it) => ({ table: it.table ?? scope.name, key: toJson(it.key), ...encodeAction(it) }));
   const request = { ...post<"AtomicBatch">("batches", { steps, local }), headers: { "idempotency-key": writeId() } };
   return scope.call({ ...request, write: "command" }, (reply) => {
     const { applied, failed, refusal } = json<"BatchResult">(reply);
@@ -38,9 +32,9 @@ function send(scope: Scope, steps: Schemas["BatchStep"][], local: boolean | unde
   });
 }
 
-function encodeAction(step: BatchStep, isTyped: boolean): Omit<Schemas["BatchStep"], "table" | "key"> {
+function encodeAction(step: BatchStep): Omit<Schemas["BatchStep"], "table" | "key"> {
   if (["value", "item", "add"].filter((name) => name in step).length !== 1) throw new TypeError("a step has one of value, item and add");
-  if ("item" in step) return { item: encodeWrite(step.item, isTyped) };
+  if ("item" in step) return { item: encodeWrite(step.item) };
   if ("add" in step) return { add: int64(step.add) };
   const { value, context, ttlMs } = step;
   if (value === null) return { context, delete: true };

@@ -16,8 +16,6 @@ export class Endpoint implements Peer {
   cluster: string[] = [];
   /** Any bytes count, because a probe can queue behind other requests, in a browser or on a slow link. */
   heardAt = 0;
-  /** Until then, the node is taken to know only the joined form of session tokens. */
-  joinsTokensUntil = 0;
   /** Whether the node has answered since it last failed. */
   isAlive = false;
   /** Why the last probe named no datacenter. */

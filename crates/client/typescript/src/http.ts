@@ -10,11 +10,8 @@ import { HAS_SOCKETS, unref } from "./node.js";
 import type { ClientOptions } from "./options.js";
 import { Pool } from "./pool.js";
 import { effectOf, json, type Request } from "./request.js";
-import { isRefusalOfParts } from "./session-tokens.js";
 import { WatchPool } from "./watch-pool.js";
 
-/** A node that has refused a session in parts is asked again after this time, because it may have been upgraded. */
-const JOINED_MS = 60_000;
 const ORIGINAL_FETCH = globalThis.fetch;
 
 /** A request that is checked and encoded, except for what differs between attempts. */
@@ -80,12 +77,12 @@ export class Http {
   }
 
   /** Waits for the headers of a result, and throws the error of any other response. */
-  async send(prepared: Prepared, endpoint: Endpoint, timeoutMs: number, exchange: Exchange, isJoined = false): Promise<void> {
+  async send(prepared: Prepared, endpoint: Endpoint, timeoutMs: number, exchange: Exchange): Promise<void> {
     const { request, query } = prepared;
     const { method, body, session, isWatch = false } = request;
     // The node gives up first, so that its error can state the effect.
     const target = `/v1/${request.path}?timeout=${Math.ceil(timeoutMs * 0.9)}ms${query}`;
-    const sent = session?.encode(!isJoined && exchange.startedAt >= endpoint.joinsTokensUntil);
+    const sent = session?.encode();
     await exchange.send({ method, target, headers: sent ? { ...prepared.headers, ...sent.headers } : prepared.headers, body, isWatch });
     const { status, headers } = exchange;
     if (sent) session?.advance(sent, headers);
@@ -94,10 +91,7 @@ export class Http {
     if (status <= 300 || code === "MER-0006") return;
     // A proxy may fail after it has passed the request on.
     if (!code) throw new MeridianError("bad_response", `${endpoint.url} answered HTTP ${status}`, { effect: effectOf(request), retryable: status >= 500 });
-    const error = fromProblem(json<"Problem">({ body: await this.read(exchange, request) }));
-    if (!sent || !isRefusalOfParts(sent, error)) throw error;
-    await this.send(prepared, endpoint, timeoutMs, exchange, true);
-    endpoint.joinsTokensUntil = performance.now() + JOINED_MS;
+    throw fromProblem(json<"Problem">({ body: await this.read(exchange, request) }));
   }
 
   async read(exchange: Exchange, request: Request): Promise<Uint8Array> {

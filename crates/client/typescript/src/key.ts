@@ -1,5 +1,4 @@
 import { bytes, type Data, type Schemas } from "./encoding.js";
-import { MeridianError } from "./errors.js";
 import { json, post, type Query, type Reply } from "./request.js";
 import type { Scope } from "./scope.js";
 import { writeId } from "./write-id.js";
@@ -33,16 +32,6 @@ export class Key {
 
   async change<T>(body: Schemas[(keyof Schemas & `${string}Update`) | "Flag"], decode: (reply: Reply) => T): Promise<T> {
     const request = { ...post(this.#path, body), query: this.#query };
-    try {
-      return await this.#scope.call({ ...request, headers: { "idempotency-key": writeId() }, write: "command" }, decode);
-    } catch (error) {
-      // Release 0.1.1 refuses the write id of a move between slots.
-      if (!("move" in body && refusesWriteId(error))) throw error;
-      return this.#scope.call({ ...request, write: "once" }, decode);
-    }
+    return this.#scope.call({ ...request, headers: { "idempotency-key": writeId() }, write: "command" }, decode);
   }
-}
-
-function refusesWriteId(error: unknown): boolean {
-  return error instanceof MeridianError && error.reason === "invalid_argument" && error.message.includes("write_id");
 }

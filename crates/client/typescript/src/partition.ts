@@ -2,7 +2,7 @@
 
 import { hex } from "@scure/base";
 import { type Data, positive, type Schemas, toJson } from "./encoding.js";
-import { MeridianError, refusedRepeat } from "./errors.js";
+import { refusedRepeat } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";
 import { json, post, type Query } from "./request.js";
 import { Item } from "./row.js";
@@ -102,7 +102,7 @@ export class Partition {
   /** Checks all conditions, and then applies all writes in order, or none. */
   async batch(given: readonly ItemWrite[]): Promise<BatchResult> {
     if (given.length === 0) return { applied: true, failed: [] };
-    return withTypedBounds((isTyped) => this.#write(given.map((it) => encodeWrite(it, isTyped))));
+    return this.#write(given.map(encodeWrite));
   }
 
   #write(writes: Schemas["ItemWrite"][]): Promise<BatchResult> {
@@ -150,28 +150,14 @@ function encodeRange(range: SortKeyRange): Partial<Record<keyof SortKeyRange, Ui
   return { start, end: end && hex.encode(end) < hex.encode(limit) ? end : limit, prefix };
 }
 
-/**
- * Sends writes again without their typed bounds if the node is too old to parse those. A newer node
- * refuses a mistyped bound as `invalid_argument`, and a body that is malformed otherwise both times.
- */
-export async function withTypedBounds<T>(send: (isTyped: boolean) => Promise<T>): Promise<T> {
-  try {
-    return await send(true);
-  } catch (error) {
-    const isOldNode = error instanceof MeridianError && error.reason === "malformed";
-    if (isOldNode) return send(false);
-    throw error;
-  }
-}
-
-export function encodeWrite(write: ItemWrite, isTyped: boolean): Schemas["ItemWrite"] {
+export function encodeWrite(write: ItemWrite): Schemas["ItemWrite"] {
   if ("deleteRange" in write) {
     if (Object.keys(write).length > 1) throw new RangeError("the delete of a range takes no other field; add a check");
     if (Object.values(write.deleteRange).includes(undefined)) throw new TypeError("a bound of the range to delete is undefined");
     const { start, end, prefix } = encodeRange(write.deleteRange);
     const range = { start: start && toJson(start), end: end && toJson(end), prefix: prefix && toJson(prefix) };
     // Bytes can stand for any type.
-    const typed = (bound?: SortKey) => (!isTyped || bound === undefined || bound instanceof Uint8Array ? undefined : toJson(encodeSortKey(bound)));
+    const typed = (bound?: SortKey) => (bound === undefined || bound instanceof Uint8Array ? undefined : toJson(encodeSortKey(bound)));
     return { delete_range: { ...range, typed_start: typed(write.deleteRange.start), typed_end: typed(write.deleteRange.end) } };
   }
   if (write.ifAbsent && write.ifPresent) throw new RangeError("give ifAbsent or ifPresent, not both");

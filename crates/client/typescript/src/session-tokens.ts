@@ -1,6 +1,5 @@
 // The state of a session, which parallel requests share.
 
-import type { MeridianError } from "./errors.js";
 import type { ResponseHeaders } from "./exchange.js";
 
 /** A request can carry this many tokens, and each parallel request leaves one. */
@@ -13,11 +12,6 @@ const MAX_JOINED = 7000;
 export interface SentTokens {
   tokens: readonly string[];
   headers: Record<string, string>;
-}
-
-/** Release 0.1.2 takes `parts=N` for a malformed token. */
-export function isRefusalOfParts({ headers }: SentTokens, error: MeridianError): boolean {
-  return `${HEADER}-1` in headers && error.reason === "invalid_argument" && error.message.includes("session");
 }
 
 export class SessionTokens {
@@ -36,10 +30,10 @@ export class SessionTokens {
     return [...this.#tokens];
   }
 
-  encode(mayUseParts: boolean): SentTokens {
+  encode(): SentTokens {
     const tokens = this.#tokens;
     const joined = tokens.join() || "new";
-    if (!mayUseParts || tokens.length < 2 || joined.length <= MAX_JOINED) return { tokens, headers: { [HEADER]: joined } };
+    if (tokens.length < 2 || joined.length <= MAX_JOINED) return { tokens, headers: { [HEADER]: joined } };
     const parts = tokens.map((token, index) => [`${HEADER}-${index + 1}`, token] as const);
     return { tokens, headers: { [HEADER]: `parts=${tokens.length}`, ...Object.fromEntries(parts) } };
   }

@@ -112,7 +112,7 @@ export class Table {
   atomicBatch(steps: readonly BatchStep[], options?: { local?: boolean }): Promise<AtomicBatchResult>;
   async atomicBatch(steps: readonly BatchStep[], { local }: { local?: boolean } = {}): Promise<unknown> {
     if (!steps.every(isKeyWrite)) return commit(this.#scope, steps, local);
-    // Older nodes have only this request, and it is repeatable at every level.
+    // This request is repeatable at every level.
     await this.#batch(steps, true);
     return { applied: true, failed: [] };
   }

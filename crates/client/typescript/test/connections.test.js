@@ -152,23 +152,15 @@ test("many watches work through a proxy without HTTP/2", async (t) => {
   }
 });
 
-test("a long session goes in parts, or joined to a node that refuses them", async (t) => {
+test("a long session goes in parts", async (t) => {
   const tokens = [..."abcdefgh"].map((letter) => letter.repeat(3000));
   const seen = [];
   const record = ({ headers }) => seen.push(Object.keys(headers).filter((it) => it.startsWith("meridian-session")).map((it) => headers[it]));
   const current = await serve(t, strictly((request, response) => response.writeHead(record(request) && 204).end()));
-  const released = await serve(t, (request, response) => {
-    record(request);
-    if (!request.headers["meridian-session"].startsWith("parts=")) return response.writeHead(204).end();
-    const problem = { code: "MER-1001", title: "invalid_argument", detail: "session: invalid base64url", effect: "not_applied" };
-    response.writeHead(400, { "meridian-error": "MER-1001" }).end(JSON.stringify(problem));
-  });
-  for (const { url } of [current, released]) {
-    const kv = new Client(url, { timeoutMs: PATIENCE_MS, attempts: 1 }).session(tokens).table("app.kv");
-    for (const key of ["a", "b"]) await kv.put(key, "v");
-  }
-  const [parts, joined] = [["parts=8", ...tokens], [tokens.join()]];
-  assert.deepEqual(seen, [parts, parts, parts, joined, joined]);
+  const kv = new Client(current.url, { timeoutMs: PATIENCE_MS, attempts: 1 }).session(tokens).table("app.kv");
+  for (const key of ["a", "b"]) await kv.put(key, "v");
+  const parts = ["parts=8", ...tokens];
+  assert.deepEqual(seen, [parts, parts]);
 });
 
 test("a replaced global fetch gets the requests", async (t) => {

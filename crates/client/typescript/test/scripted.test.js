@@ -83,17 +83,16 @@ test("below the quorum levels, the put of an item is repeated, but not a conditi
   assert.deepEqual(ids.map((id) => ids.indexOf(id)), [0, 0, 2, 3, 4, 5]);
 });
 
-test("a node that does not know typed bounds gets the range without them", async (t) => {
-  const unknown = answer(problem("malformed", "not_applied", false), 400, { "meridian-error": "MER-9999" });
+test("only the bounds that are no bytes are sent with their type", async (t) => {
   const range = { start: new Uint8Array([1]), end: "a" };
   for (const call of [(kv) => kv.partition("p").deleteRange(range), (kv) => kv.atomicBatch([{ key: "p", item: { deleteRange: range } }])]) {
-    const [node, typed] = [await start(t, unknown, answer({ applied: true, failed: [] })), []];
+    const [node, typed] = [await start(t, answer({ applied: true, failed: [] })), []];
     const observe = (url, init) => {
       if (init?.method === "POST") typed.push(init.body.match(/typed_\w+/g));
       return answerProbes(url, init);
     };
     await call(table([node], { fetch: observe }));
-    assert.deepEqual(typed, [["typed_end"], null]);
+    assert.deepEqual(typed, [["typed_end"]]);
   }
 });
 
@@ -103,13 +102,6 @@ test("a repeated write that is refused may have been applied", async (t) => {
     await assert.rejects(call(table([node])), { effect: "unknown" });
     assert.equal(node.requests.length, 2);
   }
-});
-
-test("a move whose write id is refused is sent once without it", async (t) => {
-  const refusal = { ...problem("invalid_argument", "not_applied", false), detail: "invalid write_id" };
-  const node = await start(t, answer(refusal, 400, { "meridian-error": "MER-1001" }), LOST);
-  await assert.rejects(table([node]).list("a").move("b"), { effect: "unknown" });
-  assert.deepEqual(node.requests.map((it) => "idempotency-key" in it.headers), [true, false]);
 });
 
 test("a query goes on after an empty page", async (t) => {

@@ -184,10 +184,6 @@ def _lacks_quorum(error: MeridianError) -> bool:
     return cause.level in _LOCAL_LEVELS and all(it.replicas for it in cause.missing)
 
 
-def _refuses_write_id(error: MeridianError) -> bool:
-    return error._detail is not None and error._detail.argument.what == "write_id"
-
-
 def _detail(failure: CallFailure) -> client_pb2.ErrorDetail | None:
     detail = client_pb2.ErrorDetail()
     packed = status_pb2.Status.FromString(failure.details).details

@@ -119,9 +119,8 @@ def _item_write(write: ItemWrite) -> pb.ItemWrite:
     elif isinstance(write, DeleteItem):
         message = pb.ItemWrite(delete=True, context=write.context)
     elif isinstance(write, TouchItem):
-        # Without an expiry, release 0.1.1 would take a conditional touch for a check.
-        never = client_pb2.Expiry(kind=client_pb2.Expiry.KIND_NEVER)
-        message = pb.ItemWrite(touch=True, expiry=never if write.ttl is None else _after(write.ttl))
+        expiry = None if write.ttl is None else _after(write.ttl)
+        message = pb.ItemWrite(touch=True, expiry=expiry)
     elif isinstance(write, CheckItem):
         message = pb.ItemWrite()
     else:

@@ -41,7 +41,7 @@ async def commit(
 async def _write_keys(
     caller: Caller, table: str, level: Consistency, writes: Sequence[Put | Delete]
 ) -> None:
-    """Older nodes have only this request, and it is repeatable at every level."""
+    """This request is repeatable at every level."""
     items = [pb.TableWrite(item=_write(it), table=it.table or table) for it in writes]
     if items:
         await caller.call(

@@ -6,7 +6,6 @@ from typing import Literal
 from meridian._repeat import Repeat
 from meridian._write_id import new_write_id
 from meridian.aio._key import Key
-from meridian.errors import InvalidRequestError, _refuses_write_id
 from meridian.v1.lists_pb2 import (
     LIST_SIDE_LEFT,
     LIST_SIDE_RIGHT,
@@ -89,14 +88,7 @@ class List:
         if not writes:
             return await self._send(request, Repeat.ANYWHERE, writes=False)
         request.write_id = new_write_id()
-        try:
-            return await self._send(request, Repeat.by_write_id(request.consistency))
-        except InvalidRequestError as error:
-            if not _refuses_write_id(error):
-                raise
-        # Release 0.1.1 refuses the write id of a move between slots.
-        request.ClearField("write_id")
-        return await self._send(request, Repeat.NEVER)
+        return await self._send(request, Repeat.by_write_id(request.consistency))
 
     async def _send(
         self, request: ListRequest, repeat: Repeat, *, writes: bool = True

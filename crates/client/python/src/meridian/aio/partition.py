@@ -44,18 +44,15 @@ class Partition:
         wanted = set(map(encode, sort_keys))
         if not wanted:
             return []
-        # Release 0.1.1 ignores `sort_keys`, and returns the whole range.
-        bounds = pb.SortKeyRange(start=min(wanted), end=max(wanted) + b"\0")
-        pages = self._pages(pb.ReadItemsRequest(range=bounds, sort_keys=wanted))
-        return [_item(it) async for page in pages for it in page.items if it.sort_key in wanted]
+        pages = self._pages(pb.ReadItemsRequest(sort_keys=wanted))
+        return [_item(it) async for page in pages for it in page.items]
 
     async def count(
         self, *, start: SortKey = b"", end: SortKey | None = None, prefix: SortKey = b""
     ) -> int:
         """The number of items in a range, by default in the whole partition."""
         request = pb.ReadItemsRequest(range=_range(start, end, prefix), count_only=True)
-        # Release 0.1.1 returns the items instead.
-        return sum([page.count + len(page.items) async for page in self._pages(request)])
+        return sum([page.count async for page in self._pages(request)])
 
     async def put(
         self,
