@@ -33,14 +33,14 @@ async fn main() -> Result<()> {
     us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "hello").await?;
     println!("initial value:          {}", values(&ap.get(KEY).await?));
 
-    dev(&["cut", "us", "*"])?;
+    dev(&["partition", "us", "*"])?;
     println!("-- us is partitioned from eu and ap --");
     replace(&us, "howdy").await?;
     replace(&eu, "good day").await?;
     println!("written in us, read in us: {}", values(&us.get(KEY).await?));
     println!("written in eu, read in eu: {}", values(&eu.get(KEY).await?));
     // Until the nodes detect the partition, such a write is sent and its outcome is unknown.
-    dev(&["cut", "us", "*", "--wait"])?;
+    dev(&["partition", "us", "*", "--wait"])?;
     match us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "nobody").await {
         Ok(_) => println!("unexpected: EACH_QUORUM succeeded during the partition"),
         Err(error) => println!("at EACH_QUORUM: {error}"),

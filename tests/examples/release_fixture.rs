@@ -39,7 +39,7 @@ async fn main() -> Result<()> {
 async fn generate(archive: &str, binary: &Path, output: &Path) -> Result<()> {
     let (topology, settings) = match archive {
         // `interrupt_batches` pauses a node that must not be marked down.
-        "data" => (Topology::ThreeNodes, "links.down_after_ms = 30000"),
+        "data" => (Topology::ThreeNodes, "internode.down_after_ms = 30000"),
         "stopped" => (Topology::ThreeNodes, aged::SETTINGS),
         "aged" => (Topology::OneNode, aged::SETTINGS),
         "regions" => (Topology::TwoDatacenters, regions::SETTINGS),

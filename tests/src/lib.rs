@@ -67,7 +67,7 @@ impl Cluster {
         Self::start_with(shape, &[]).await
     }
 
-    /// The same, with settings of every node (`links.gossip_interval_ms=300`) or flags of `dev`.
+    /// The same, with settings of every node (`internode.gossip_interval_ms=300`) or flags of `dev`.
     ///
     /// # Errors
     /// It does not come up.
@@ -214,7 +214,7 @@ impl Drop for Cluster {
 }
 
 fn spawn(program: &Path, shape: &str, settings: &[&str], folder: &Path) -> Result<Child> {
-    let arguments = ["dev", "--shape", shape, "--ports", "auto"];
+    let arguments = ["dev", "--topology", shape, "--ports", "auto"];
     let settings = settings
         .iter()
         .flat_map(|it| (!it.starts_with("--")).then_some("--set").into_iter().chain([*it]));

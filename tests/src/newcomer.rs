@@ -60,12 +60,12 @@ impl Newcomer {
         let (links, grpc) = (free_address()?, free_address()?);
         let settings = [
             format!("node.name={name}"),
-            format!("node.joins={joins}"),
+            format!("node.join_as={joins}"),
             format!("node.data_dir={}", folder.join(name).display()),
-            format!("links.listen={links}"),
-            format!("doors.grpc={grpc}"),
-            "doors.resp=off".to_owned(),
-            "doors.rest=off".to_owned(),
+            format!("internode.listen={links}"),
+            format!("listen.grpc={grpc}"),
+            "listen.resp=off".to_owned(),
+            "listen.rest=off".to_owned(),
             format!("peers.{first}={its_links}"),
         ];
         let log_path = folder.join(format!("{name}.log"));

@@ -119,7 +119,7 @@ fn held(view: &Value, node: &str) -> u64 {
 /// The datacenter of a new node, and what the cluster must be told of it.
 fn about<'a>(links: &'a BTreeMap<&str, String>, node: &str) -> (&'static str, [&'a str; 6]) {
     let (_, dc, number, rack) = NEW.into_iter().find(|(name, ..)| *name == node).unwrap();
-    (dc, ["--number", number, "--rack", rack, "--links", &links[node]])
+    (dc, ["--node-id", number, "--rack", rack, "--internode-address", &links[node]])
 }
 
 fn join(cluster: &Cluster, links: &BTreeMap<&str, String>, node: &str) -> Value {
@@ -134,7 +134,7 @@ fn join(cluster: &Cluster, links: &BTreeMap<&str, String>, node: &str) -> Value 
 }
 
 fn replicas(cluster: &Cluster, keyspace: &str, count: &str, dc: &str) -> Value {
-    layout(cluster, &["replicas", keyspace, count, "--datacenter", dc])
+    layout(cluster, &["set-replication", keyspace, count, "--datacenter", dc])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,15 +175,15 @@ async fn a_cluster_grows_loses_and_replaces_nodes_and_forgets_nothing() {
     let late = Checker { name: "late", table: all, may_wait: false };
     let lately = tokio::spawn(late.clone().run(Arc::clone(&stop)));
     assert!(held(&join(&cluster, &links, "local-4"), "local-4") > 0);
-    assert_eq!(held(&layout(&cluster, &["leave", "local-2"]), "local-2"), 0);
+    assert_eq!(held(&layout(&cluster, &["decommission", "local-2"]), "local-2"), 0);
     drop(new.remove("local-3"));
-    let replace = ["replace", "local-3", "--gone", "local-3", "--by", "local-5"];
+    let replace = ["replace", "local-3", "--dead", "local-3", "--by", "local-5"];
     let replaced = layout(&cluster, &[&replace[..], &about(&links, "local-5").1].concat());
     assert!(held(&replaced, "local-3") == 0 && held(&replaced, "local-5") > 0);
     let hot = cluster.meridian(&["hot"]).unwrap();
     let asked = |of: &Value| ["writes", "micros"].iter().all(|it| of[it].as_u64().unwrap() > 0);
     assert!(hot["nodes"].as_object().unwrap().values().any(asked), "{hot}");
-    cluster.meridian(&["layout", "forget", "local-3", "--commit"]).unwrap();
+    cluster.meridian(&["layout", "remove-node", "local-3", "--commit"]).unwrap();
     // The removal spreads by rumour, and a node that has not heard it would still admit local-3.
     for node in new.values() {
         wait_until_unlisted(&node.grpc, "local-3").await;

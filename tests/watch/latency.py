@@ -74,11 +74,11 @@ def local_nodes(binary: str, folder: str) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", help="path of the meridian binary")
-    parser.add_argument("--shape", default="three-node", help="topology for `meridian dev`")
+    parser.add_argument("--topology", default="three-node", help="topology for `meridian dev`")
     parser.add_argument("--writes", type=int, default=1000)
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        start = [args.binary, "dev", "--shape", args.shape, "--ports", "auto", "--data", folder]
+        start = [args.binary, "dev", "--topology", args.topology, "--ports", "auto", "--data", folder]
         with subprocess.Popen(
             start, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
         ) as cluster:

@@ -163,7 +163,7 @@ fn scenario(shape: &str, sim: Micros, workload: &str, more: &str) -> Result<Scen
         r#"
         name = "figure"
         about = "of a figure"
-        shape = "{shape}"
+        topology = "{shape}"
         vnodes = 256
         sim = "{}s"
         heal = "1s"

@@ -60,12 +60,7 @@ pub struct Scenario {
     #[serde(default)]
     pub about: String,
     /// The cluster: a built-in topology, or a file whose path is relative to the scenario's.
-    #[serde(
-        rename = "topology",
-        alias = "shape",
-        with = "topology",
-        default = "topology::default"
-    )]
+    #[serde(rename = "topology", with = "topology", default = "topology::default")]
     pub shape: Shape,
     /// Vnodes of the whole cluster. Few, so that clients meet: shapes are made for real clusters.
     #[serde(with = "vnode_count", default = "default_vnodes")]

@@ -6,7 +6,7 @@ fn small(more: &str) -> String {
     let text = r#"
         name = "small"
         about = "as little as can be"
-        shape = "three-dc"
+        topology = "three-dc"
         sim = "5s"
         heal = "10s"
         [[table]]
@@ -231,16 +231,14 @@ fn a_given_topology_replaces_that_of_the_file() {
 fn a_topology_file_is_relative_to_the_scenario() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dc-topology/mine.toml");
     let parse = |text: &str| Scenario::parse_file(text, &file, &Mode::Local, None);
-    for key in ["topology", "shape"] {
-        let scenario = parse(&format!("{key} = 'shapes/five-dc.toml'")).unwrap();
-        assert_eq!((&*scenario.name, scenario.shape), ("mine", Shape::named("five-dc").unwrap()));
-    }
+    let scenario = parse("topology = 'shapes/five-dc.toml'").unwrap();
+    assert_eq!((&*scenario.name, scenario.shape), ("mine", Shape::named("five-dc").unwrap()));
     for (text, error) in [
         ("\ntopology = 'missing.toml'", "line 2: cannot read topology file"),
         ("topology = 'Cargo.toml'", "line 1: invalid topology file"),
         ("topology = 'four-dc'", "line 1: unknown topology `four-dc`"),
         ("topology = 3", "expected a string"),
-        ("topology = 'one-node'\nshape = 'five-dc'", "duplicate field"),
+        ("shape = 'five-dc'", "`shape`"),
     ] {
         let mistake = parse(text).unwrap_err().to_string();
         assert!(mistake.contains(error), "{mistake}");

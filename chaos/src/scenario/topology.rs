@@ -55,9 +55,9 @@ pub(super) fn take(
     folder: &Path,
     mut given: Option<Shape>,
 ) -> Result<Option<Shape>, Mistake> {
-    for key in ["topology", "shape"] {
-        let Some(value) = root.get_mut(key) else { continue };
-        let Some(named) = value.get_ref().as_str() else { continue };
+    if let Some(value) = root.get_mut("topology")
+        && let Some(named) = value.get_ref().as_str()
+    {
         if given.is_none() {
             let line = line_at(text, value.span().start);
             given = Some(read_topology(named, folder).map_err(|error| Mistake { line, error })?);

@@ -17,7 +17,7 @@ fn with_faults(lines: &str) -> Scenario {
     let text = r#"
         name = "lines"
         about = "a timeline"
-        shape = "three-dc"
+        topology = "three-dc"
         sim = "10s"
         heal = "10s"
         table = [{ name = "t" }]

@@ -18,7 +18,7 @@ fn scenario(shape: &str, more: &str) -> Scenario {
         r#"
         name = "test"
         about = "for tests of the world itself"
-        shape = "{shape}"
+        topology = "{shape}"
         sim = "6s"
         heal = "12s"
         vnodes = 8

@@ -17,7 +17,7 @@ use meridian_wire::records::{Record, to_base64};
 const SCENARIO: &str = r#"
     name = "restore"
     about = "a restore beside a client that writes other keys"
-    shape = "two-dc-uneven"
+    topology = "two-dc-uneven"
     vnodes = 2
     sim = "5s"
     heal = "60s"

@@ -2,7 +2,7 @@
 //!
 //! | | sees | within | does not see |
 //! |---|---|---|---|
-//! | link | whether messages arrive, both ways | `links.down_after_ms`; at once where a process ended | whether the node does anything but answer keep-alives |
+//! | link | whether messages arrive, both ways | `internode.down_after_ms`; at once where a process ended | whether the node does anything but answer keep-alives |
 //! | gossip | whether the node runs: its control plane, heard by anybody | ten rounds, thirty rounds | whether *this* node reaches it |
 //!
 //! So a peer is *alive* while its link is up and gossip has not given it up. A link that is down is

@@ -30,22 +30,6 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// The settings that are accepted, but cannot be applied as they are.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let most = self.options.limits.sizes.key_bytes;
-        let is_lowered = |it: &&Effective| {
-            it.key == "limits.key_bytes"
-                && it.value.trim_matches('"').parse().is_ok_and(|given: usize| given > most)
-        };
-        let describe = |Effective { key, value, origin }: &Effective| {
-            format!(
-                "{origin}: `{key}` is {value}; using {most}, the longest key that a node stores"
-            )
-        };
-        self.effective.iter().filter(is_lowered).map(describe).collect()
-    }
-
     /// The value of `listen.resp_keyspace_events`; empty if it is not set.
     #[must_use]
     pub fn keyspace_events(&self) -> &str {

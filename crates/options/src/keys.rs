@@ -487,12 +487,7 @@ pub const KEYS: &[Key] = &[
         "requests",
         "Trace one in this many requests that have no `traceparent` header; 0 traces none of them.",
     ),
-    number(
-        "limits.key_bytes",
-        [1, 4_096, 60_000],
-        "bytes",
-        "Maximum key size. A value above 4096, the most that a node stores, is lowered with a warning.",
-    ),
+    number("limits.key_bytes", [1, 4_096, 4_096], "bytes", "Maximum key size."),
     number(
         "limits.value_bytes",
         [1, 8 << 20, 8 << 20],

@@ -14,7 +14,6 @@
 //!   what is allowed. Secrets are in no error, `Debug` output or listing.
 #![deny(missing_docs)]
 
-mod alias;
 mod backup;
 mod check;
 mod discovery;
@@ -38,7 +37,6 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use alias::key_alias;
 pub use backup::BackupOptions;
 pub use check::{Effective, Loaded};
 pub use discovery::{DiscoveryOptions, Enrollment, MAX_SEEDS, check_name};

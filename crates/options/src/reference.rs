@@ -1,6 +1,5 @@
 //! Generates `docs/reference/configuration.md` from the table of keys.
 
-use crate::alias;
 use crate::keys::{Default, KEYS, Key, Kind};
 
 const HEAD: &str = r#"# Configuration reference
@@ -64,14 +63,6 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 - 68 MiB for cached merge results above 64 KiB
 - Running merges, each counted as 16 times its input, and an Automerge compaction: together up to the budget
 - A quarter of the budget for the sandboxes and the compiled code of the merge functions that were used last
-
-## Aliases
-
-All three layers accept these earlier names. Setting one key under both names in the file, or in the environment,
-is an error. Keep the earlier names for as long as a file must also work with a release that has only those.
-
-| Alias | Standard name |
-|---|---|
 ";
 
 /// The reference page.
@@ -88,12 +79,7 @@ pub fn reference() -> String {
         }
         page += &row(name, key);
     }
-    page += TAIL;
-    page.extend(alias::NAMES.map(|(alias, name)| format!("| `{alias}` | `{name}` |\n")));
-    page.extend(
-        alias::VALUES.map(|(key, alias, value)| format!("| `{alias}` in `{key}` | `{value}` |\n")),
-    );
-    page
+    page + TAIL
 }
 
 fn row(name: &str, key: &Key) -> String {

@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn secrets_are_read_from_files_unless_a_stronger_layer_sets_them() {
-        let both = "[cluster]\nsecret_file = 'f'\n[doors]\npassword_file = 'f'";
+        let both = "[cluster]\nsecret_file = 'f'\n[listen]\npassword_file = 'f'";
         assert_eq!(load(&format!("{SECRET}\r\n"), both, &[]).unwrap(), [SECRET, SECRET]);
         let missing = "[cluster]\nsecret_file = 'missing'";
         assert_eq!(load("", missing, &[("cluster.secret", SECRET)]).unwrap(), [SECRET, ""]);

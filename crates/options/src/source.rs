@@ -3,7 +3,6 @@
 use std::fmt;
 use std::fs::File;
 use std::io::Read;
-use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
@@ -11,7 +10,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::keys::{KEYS, PEERS, find};
-use crate::{OptionsError, alias, secret_file};
+use crate::{OptionsError, secret_file};
 
 /// The longest configuration or shape file, in bytes: thousands of peers fit.
 pub(crate) const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -62,7 +61,7 @@ impl fmt::Display for Origin {
 /// One value of one layer.
 #[derive(Clone, Debug)]
 pub(crate) struct Given {
-    /// `section.key` as the user wrote it, which may be an alias.
+    /// `section.key` as the user wrote it.
     name: String,
     pub(crate) section: String,
     /// Empty for a value that stands where a section should.
@@ -73,9 +72,8 @@ pub(crate) struct Given {
 
 impl Given {
     fn new(name: String, value: ValueKind, origin: Origin) -> Self {
-        let path = alias::resolve(&name).unwrap_or_else(|| name.clone());
-        let (section, key) = path.split_once('.').unwrap_or((&path, ""));
-        Self { name, section: section.to_owned(), key: key.to_owned(), value, origin }
+        let (section, key) = name.split_once('.').unwrap_or((&name, ""));
+        Self { section: section.to_owned(), key: key.to_owned(), name, value, origin }
     }
 
     /// A value for another key of the same section. Errors about it still quote this key.
@@ -108,7 +106,6 @@ impl Layers {
         for one in &given {
             check_key(one)?;
         }
-        check_unambiguous(&given)?;
         let mut layers = Self(given);
         secret_file::read_all(&mut layers)?;
         Ok(layers)
@@ -229,25 +226,6 @@ fn from_environment((variable, value): &(String, String)) -> Option<Given> {
 
 fn from_flag((path, value): &(String, String)) -> Given {
     Given::new(path.clone(), ValueKind::String(value.clone()), Origin::Flag)
-}
-
-/// Rejects a key that is set under both of its names in the file, or in the environment: unlike
-/// flags, these layers have no order that could pick a winner.
-fn check_unambiguous(all: &[Given]) -> Result<(), OptionsError> {
-    for aliased in all.iter().filter(|given| given.origin != Origin::Flag) {
-        let Some(standard) = alias::resolve(&aliased.name) else { continue };
-        let layer = discriminant(&aliased.origin);
-        let mut same_layer = all.iter().filter(|other| discriminant(&other.origin) == layer);
-        if let Some(other) = same_layer.find(|other| other.name == standard) {
-            return Err(OptionsError::Conflict {
-                key: aliased.name.clone(),
-                value: format!("an alias of `{standard}`"),
-                origin: aliased.origin.clone(),
-                conflict: format!("that key is also set ({}); remove one of them", other.origin),
-            });
-        }
-    }
-    Ok(())
 }
 
 fn check_key(given: &Given) -> Result<(), OptionsError> {

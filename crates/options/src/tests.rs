@@ -345,78 +345,58 @@ fn in_each_layer(keys: &[(&str, &str)]) -> [String; 3] {
 }
 
 #[test]
-fn aliases_and_standard_names_give_the_same_options_in_every_layer() {
-    let common = [
+fn every_layer_gives_the_same_options() {
+    let [file, environment, flags] = in_each_layer(&[
         ("cluster.secret", SECRET),
         ("node.name", "local-4"),
         ("peers.local-1", "a:1"),
         ("peers.local-2", "b:1"),
         ("peers.local-3", "c:1"),
-    ];
-    let renamed = [
-        ("doors.resp", "listen.resp", "127.0.0.1:7777"),
-        ("doors.resp_transactions", "listen.resp_transactions", "one-step"),
-        ("links.listen", "internode.listen", "127.0.0.1:5555"),
-        ("forgetting.interval_s", "gc.interval_s", "77"),
-        ("cluster.shape", "cluster.topology", "three-node"),
-        ("node.joins", "node.join_as", "local/rack-9/44"),
-    ];
-    let old = in_each_layer(&[&common[..], &renamed.map(|(old, _, value)| (old, value))].concat());
-    let new = in_each_layer(&[&common[..], &renamed.map(|(_, new, value)| (new, value))].concat());
-    assert_eq!(old, new);
-    for part in [":7777", ":5555", "77s", "three-node", "rack-9"] {
-        assert!(new.iter().all(|options| options.contains(part)), "{part}: {new:?}");
-    }
-}
-
-#[test]
-fn a_later_layer_wins_under_either_name() {
-    let (_folder, mut sources) =
-        file(&with_secret("[doors]\nresp = \"127.0.0.1:1\"\n[gc]\nenabled = true"));
-    sources.environment = vec![("MERIDIAN_FORGETTING__ENABLED".into(), "false".into())];
-    sources.flags = vec![("listen.resp".into(), "off".into())];
-    let options = Options::load(&sources).unwrap().options;
-    assert_eq!((options.doors.resp, options.forgetting.enabled), (None, false));
-}
-
-#[test]
-fn both_names_in_an_unordered_layer_are_rejected() {
-    let [file, environment, flags] = in_each_layer(&[
-        ("cluster.secret", SECRET),
-        ("listen.resp", "127.0.0.1:1111"),
-        ("doors.resp", "127.0.0.1:2222"),
+        ("listen.resp", "127.0.0.1:7777"),
+        ("internode.listen", "127.0.0.1:5555"),
+        ("gc.interval_s", "77"),
+        ("cluster.topology", "three-node"),
+        ("node.join_as", "local/rack-9/44"),
     ]);
-    for error in [file, environment] {
-        assert!(error.contains("`doors.resp` is an alias of `listen.resp`, but"), "{error}");
+    for part in [":7777", ":5555", "77s", "three-node", "rack-9"] {
+        for options in [&file, &environment, &flags] {
+            assert!(options.contains(part), "{part}: {options}");
+        }
     }
-    assert!(flags.contains(":2222"), "{flags}");
 }
 
 #[test]
-fn errors_quote_the_alias_that_was_written() {
-    assert!(error("[doors]\nresp = \"x\"").starts_with("node.toml:2: `doors.resp` is \"x\""));
-    assert!(error("[doors]\npassword = []").contains("`doors.password` is (hidden)"));
+fn every_layer_refuses_an_unknown_name_and_lists_the_valid_ones() {
+    for (key, valid) in [("doors.resp", "listen"), ("node.joins", "join_as")] {
+        for error in in_each_layer(&[("cluster.secret", SECRET), (key, "x")]) {
+            assert!(error.contains(&format!("unknown key `{key}`")), "{error}");
+            assert!(error.contains(valid), "{error}");
+        }
+    }
+}
+
+#[test]
+fn errors_quote_the_key_and_hide_a_password() {
+    assert!(error("[listen]\nresp = \"x\"").starts_with("node.toml:2: `listen.resp` is \"x\""));
+    assert!(error("[listen]\npassword = []").contains("`listen.password` is (hidden)"));
     assert!(
-        error("[doors]\nx = 1").contains("unknown key `doors.x`; valid keys in [listen]: resp")
+        error("[listen]\nx = 1").contains("unknown key `listen.x`; valid keys in [listen]: resp")
     );
 }
 
 proptest! {
     #[test]
-    fn arbitrary_files_are_options_or_an_error(text in "(\\[(node|doors|listen|cluster|peers)\\]\n)?\\PC{0,60}\n?[a-z.]{0,9} ?= ?\\PC{0,20}") {
+    fn arbitrary_files_are_options_or_an_error(text in "(\\[(node|listen|cluster|peers)\\]\n)?\\PC{0,60}\n?[a-z.]{0,9} ?= ?\\PC{0,20}") {
         let (_folder, sources) = file(&text);
         let _ = Options::load(&sources);
     }
 }
 
 #[test]
-fn a_key_limit_above_that_of_the_store_is_lowered_with_a_warning() {
-    for (given, warnings) in [(4_096, 0), (4_097, 1), (60_000, 1)] {
-        let (_folder, sources) = file(&with_secret(&format!("[limits]\nkey_bytes = {given}")));
-        let loaded = Options::load(&sources).unwrap();
-        assert_eq!(
-            (loaded.options.limits.sizes.key_bytes, loaded.warnings().len()),
-            (4_096, warnings)
-        );
-    }
+fn a_key_limit_above_that_of_the_store_is_refused() {
+    let limit = |bytes| file(&with_secret(&format!("[limits]\nkey_bytes = {bytes}")));
+    let most = Options::load(&limit(4_096).1).unwrap().options.limits.sizes.key_bytes;
+    assert_eq!(most, meridian_types::Limits::DEFAULT.key_bytes);
+    let refused = Options::load(&limit(4_097).1).unwrap_err().to_string();
+    assert!(refused.contains("`limits.key_bytes` is 4097; allowed: 1 to 4096"), "{refused}");
 }

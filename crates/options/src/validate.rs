@@ -377,10 +377,7 @@ impl<'a> Validation<'a> {
     fn limits(&self, raw: &raw::Limits) -> Result<LimitsOptions, OptionsError> {
         Ok(LimitsOptions {
             sizes: Limits {
-                // Released configurations may ask for more than the store accepts.
-                key_bytes: self
-                    .size("limits.key_bytes", raw.key_bytes)?
-                    .min(Limits::DEFAULT.key_bytes),
+                key_bytes: self.size("limits.key_bytes", raw.key_bytes)?,
                 value_bytes: self.size("limits.value_bytes", raw.value_bytes)?,
                 batch_keys: self.size("limits.batch_keys", raw.batch_keys)?,
                 page_rows: self.size("limits.page_rows", raw.page_rows)?,

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::OptionsError;
 use crate::keys::{self, Default, Kind, find, variable};
 use crate::options::Secret;
 use crate::source::Origin;
 use crate::validate::Validation;
-use crate::{OptionsError, alias};
 
 /// The shortest secret: 16 characters of base64 are 96 bits.
 const MIN_SECRET: usize = 16;
@@ -106,7 +106,7 @@ impl Validation<'_> {
         key: &'static str,
         given: Option<&'w str>,
     ) -> Result<&'w str, OptionsError> {
-        let word = alias::value(key, given.or(default_text(key)).unwrap_or_default());
+        let word = given.or(default_text(key)).unwrap_or_default();
         let words = match find(key).map(|key| key.kind) {
             Some(Kind::Word(words)) => words,
             _ => &[],

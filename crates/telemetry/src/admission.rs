@@ -15,8 +15,6 @@ pub struct AdmissionMetrics {
     pub late: Counter,
     /// Bytes of the requests whose clients wait.
     pub waiting_bytes: Gauge,
-    /// By how much the node's own timers are late, in milliseconds, for longer than a moment.
-    pub lag_ms: Gauge,
 }
 
 impl AdmissionMetrics {
@@ -24,6 +22,5 @@ impl AdmissionMetrics {
         registry.register(n::REFUSED.0, n::REFUSED.1, self.refused.clone());
         registry.register(n::LATE.0, n::LATE.1, self.late.clone());
         registry.register(n::WAITING_BYTES.0, n::WAITING_BYTES.1, self.waiting_bytes.clone());
-        registry.register(n::LAG.0, n::LAG.1, self.lag_ms.clone());
     }
 }

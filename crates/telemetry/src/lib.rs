@@ -50,7 +50,7 @@ pub use sampled::{
     Amount, EngineMetrics, Fraction, ProcessMetrics, ResourceMetrics, Seconds, Total,
 };
 pub use scripts::ScriptMetrics;
-pub use storage::{RepairMetrics, StorageGauge, StorageMetrics};
+pub use storage::RepairMetrics;
 pub use system::{SystemSample, memory_limit, resident_bytes};
 pub use traces::{SpanContext, TraceSpan, Tracer};
 pub use verification::VerificationMetrics;

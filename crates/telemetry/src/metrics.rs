@@ -10,8 +10,8 @@ use crate::conflicts::ConflictMetrics;
 use crate::doors::Doors;
 use crate::names::{COMPACTION_LIMIT, PREFIX};
 use crate::{
-    AdmissionMetrics, Caches, Door, DoorMetrics, HealthMetrics, HintMetrics, Merges, Panics, Peers,
-    ProcessMetrics, RepairMetrics, Requests, ResourceMetrics, ScriptMetrics, StorageMetrics,
+    AdmissionMetrics, Caches, Door, DoorMetrics, EngineMetrics, HealthMetrics, HintMetrics, Merges,
+    Panics, Peers, ProcessMetrics, RepairMetrics, Requests, ResourceMetrics, ScriptMetrics,
     SystemSample, VerificationMetrics,
 };
 
@@ -30,7 +30,7 @@ pub struct Metrics {
     doors: Doors,
     peers: Peers,
     repairs: RepairMetrics,
-    storage: StorageMetrics,
+    storage: EngineMetrics,
     hints: HintMetrics,
     verification: VerificationMetrics,
     merges: Merges,
@@ -71,7 +71,7 @@ impl Metrics {
         doors.register(registry);
         let peers = Peers::default();
         peers.register(registry);
-        let storage = StorageMetrics::default();
+        let storage = EngineMetrics::default();
         storage.register(registry);
         let repairs = RepairMetrics::registered(registry);
         let hints = HintMetrics::default();
@@ -225,7 +225,7 @@ impl Metrics {
 
     /// Figures of the storage engine.
     #[must_use]
-    pub fn storage(&self) -> &StorageMetrics {
+    pub fn storage(&self) -> &EngineMetrics {
         &self.storage
     }
 
@@ -275,7 +275,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Level, Operation, RequestResult, StorageGauge};
+    use crate::{Level, Operation, RequestResult};
 
     #[test]
     fn what_was_counted_is_scraped_with_its_labels() {
@@ -291,7 +291,7 @@ mod tests {
         peer.link_round_trip.observe(time);
         metrics.door(Door::Resp).accepted.inc();
         metrics.repairs().blocking.inc();
-        metrics.storage().set(StorageGauge::TableBytes, 42);
+        metrics.storage().data_size_bytes.set(42);
         metrics.hints().set(crate::HintFate::Superseded, 7);
         metrics.admission().refused.inc();
         metrics.verification().left.inc();
@@ -306,7 +306,6 @@ mod tests {
             "meridian_link_round_trip_seconds_count{peer=\"eu-1\",dc=\"eu\"} 1",
             "meridian_door_accepted_total{door=\"resp\"} 1",
             "meridian_read_repairs_total{when=\"blocking\"} 1",
-            "meridian_storage{figure=\"table_bytes\"} 42",
             "meridian_data_size_bytes 42",
             "meridian_request_failures_total 1",
             "meridian_hints{fate=\"superseded\"} 7",

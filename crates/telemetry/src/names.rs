@@ -87,8 +87,6 @@ pub(crate) const CLOCK_BEHIND: Named = (
     "clock_behind_dots",
     "Writes that the peer had and this node lacked at the last clock exchange",
 );
-pub(crate) const CLOCK_BEHIND_TIME: Named =
-    ("clock_behind_milliseconds", "Alias of `meridian_replication_lag_seconds`, in milliseconds");
 pub(crate) const REPLICATION_LAG: Named = (
     "replication_lag_seconds",
     "Age beyond which this datacenter has all writes of the peer's, or infinite if unknown; for a \
@@ -146,8 +144,6 @@ pub(crate) const HINTS: Named = (
     "hints",
     "Hints since startup, by outcome; found plus stored equals the sum of the other outcomes",
 );
-pub(crate) const STORAGE: Named =
-    ("storage", "Aliases of the storage metrics; the label gives the statistic");
 
 pub(crate) const COMPACTION_LIMIT: Named = (
     "compaction_limit_bytes_per_second",
@@ -165,5 +161,3 @@ pub(crate) const LATE: Named =
     ("late_work_left_out", "Request steps skipped because their deadline had passed");
 pub(crate) const WAITING_BYTES: Named =
     ("waiting_bytes", "Size of the keys and values in pending client requests");
-pub(crate) const LAG: Named =
-    ("lag_ms", "Alias of `meridian_scheduling_delay_seconds`, in milliseconds");

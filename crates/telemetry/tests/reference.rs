@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use meridian_telemetry::{Door, HintFate, Level, Metrics, Operation, RequestResult, StorageGauge};
+use meridian_telemetry::{Door, HintFate, Level, Metrics, Operation, RequestResult};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
 const HEADER: &str = "| Metric | Type | Labels | Description |\n|---|---|---|---|\n";
@@ -26,7 +26,6 @@ fn scrape() -> String {
     metrics.peers().peer("eu-1", "eu").acks.inc();
     metrics.merges().function("max").siblings.inc();
     metrics.merges().costs("max").observe(Duration::ZERO, 1, 1);
-    metrics.storage().set(StorageGauge::WalBytes, 1);
     metrics.hints().set(HintFate::Superseded, 1);
     metrics.set_conflicts(&[("app.kv".to_owned(), [1, 1])]);
     metrics.count_partial_context("app.kv");
@@ -75,12 +74,4 @@ fn the_reference_lists_every_metric() {
         "docs/reference/metrics.md is out of date; run \
          `UPDATE_DOCS=1 cargo test -p meridian-telemetry --test reference`"
     );
-}
-
-#[test]
-fn the_reference_describes_every_storage_statistic() {
-    let page = std::fs::read_to_string(PAGE).unwrap();
-    for gauge in StorageGauge::EVERY {
-        assert!(page.contains(&format!("\n| `{}` |", gauge.name())), "{gauge:?} is missing");
-    }
 }

@@ -120,10 +120,10 @@ impl Servers {
             let (resp, rest, grpc) = (free_address()?, free_address()?, free_address()?);
             let config = format!(
                 "node = {{ name = '{name}', data_dir = 'data/{name}' }}\n\
-                 cluster = {{ shape = '{topology}', secret = 'release compatibility tests' }}\n\
-                 doors = {{ resp = '{resp}', rest = '{rest}', grpc = '{grpc}' }}\n\
+                 cluster = {{ topology = '{topology}', secret = 'release compatibility tests' }}\n\
+                 listen = {{ resp = '{resp}', rest = '{rest}', grpc = '{grpc}' }}\n\
                  peers = {{ {peers} }}\n\
-                 links.listen = '{listen}'\n\
+                 internode.listen = '{listen}'\n\
                  replication.request_timeout_ms = 30000\n\
                  {settings}\n"
             );

@@ -15,7 +15,7 @@ const HOSTILE: &str = r#"</title><script>x()</script><img src=x>\"'&\\\u0001"#;
 const SCENARIO: &str = r#"
 name = "small"
 about = "a short partition"
-shape = "three-dc"
+topology = "three-dc"
 vnodes = 4
 sim = "8s"
 heal = "30s"

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// A scenario on one node. Tests append tables, a mix and faults.
 const ONE_NODE: &str = r#"name = "test"
 about = "one node"
-shape = "one-node"
+topology = "one-node"
 vnodes = 4
 sim = "4s"
 heal = "120s"

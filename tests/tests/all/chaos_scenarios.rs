@@ -64,7 +64,7 @@ fn sim_and_run_take_the_same_words() {
         let own = schedule("t/s.toml --seed 1..2");
         assert_contains(&own, &["seed 2", "us-1", "eu-1", "cut"]);
         assert_eq!(schedule("--scenario t/s.toml --seeds 1..2 --topology t/two.toml"), own);
-        assert_contains(&schedule("t/s.toml --shape two-dc-uneven"), &["spare"]);
+        assert_contains(&schedule("t/s.toml --topology two-dc-uneven"), &["spare"]);
         let refused = folder.chaos(&format!("{mode} t/s.toml --topology none.toml"), 1);
         assert_contains(&refused, &["cannot read topology file none.toml"]);
     }
@@ -104,7 +104,7 @@ fn a_failure_names_the_table_key_function_and_values() {
         ("in/1", "2 Bern"),
         ("in/2", "2 Rome"),
     ]);
-    let text = folder.chaos("sim s.toml --junit j.xml --shape three-node --until 500ms", 1);
+    let text = folder.chaos("sim s.toml --junit j.xml --topology three-node --until 500ms", 1);
     for text in [&text, &folder.junit()] {
         let parts = ["table homes (merge function f.wat), key {c", " local-", "`2 ", "merge test"];
         assert_contains(text, &parts);

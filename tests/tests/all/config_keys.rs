@@ -94,6 +94,6 @@ async fn keys_change_what_a_node_does() {
     eventually("a verification ends", async || verified() > 0).await.unwrap();
     let first = verified();
     eventually("another verification ends", async || verified() > first).await.unwrap();
-    let collected = || metric(&server, "meridian_storage{figure=\"forgotten_rows\"}");
+    let collected = || metric(&server, "meridian_gc_rows_total");
     eventually("tombstones are collected", async || collected() > 0).await.unwrap();
 }

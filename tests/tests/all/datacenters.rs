@@ -36,7 +36,7 @@ async fn datacenters_come_are_filled_and_go_and_nobody_notices() {
     cluster.meridian(&["table", "create", "grown.kv", "--policy", "lww"]).unwrap();
     for ((node, dc, number), new) in [eu, us].iter().zip(&new) {
         let join = ["layout", "join", node, "--datacenter", dc, "--new-datacenter", "--commit"];
-        let of = ["--number", number, "--rack", "a", "--links", &new.links];
+        let of = ["--node-id", number, "--rack", "a", "--internode-address", &new.links];
         cluster.meridian(&[&join[..], &of[..]].concat()).unwrap();
     }
     let doors = cluster.nodes().unwrap().into_iter().map(|node| node.grpc);
@@ -47,7 +47,7 @@ async fn datacenters_come_are_filled_and_go_and_nobody_notices() {
     let stop = Arc::new(AtomicBool::new(false));
     let checks = tokio::spawn(check(table.clone(), Arc::clone(&stop)));
     let replicas = |dc: &str, count: &str| {
-        let change = ["layout", "replicas", "grown", count, "--datacenter", dc];
+        let change = ["layout", "set-replication", "grown", count, "--datacenter", dc];
         cluster.meridian(&[&change[..], &["--commit", "--wait"]].concat()).unwrap()
     };
     let held = |view: &serde_json::Value, node: &str| view["nodes"][node]["vnodes"].as_u64();

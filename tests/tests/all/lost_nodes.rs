@@ -39,8 +39,16 @@ async fn two_of_three_nodes_are_lost_and_two_new_ones_take_their_places() -> Res
     for (node, rack, number) in lost {
         let name = format!("new-{number}");
         let by = Newcomer::start(&cluster, &name, &format!("local/{rack}/{number}"))?;
-        let replace = ["layout", "replace", node, "--by", &name, "--number", number];
-        let told = ["--rack", rack, "--links", &by.links, "--gone", "local-2,local-3", "--commit"];
+        let replace = ["layout", "replace", node, "--by", &name, "--node-id", number];
+        let told = [
+            "--rack",
+            rack,
+            "--internode-address",
+            &by.links,
+            "--dead",
+            "local-2,local-3",
+            "--commit",
+        ];
         cluster.meridian(&[&replace[..], &told[..]].concat())?;
         new.push(by);
     }
@@ -61,7 +69,7 @@ async fn two_of_three_nodes_are_lost_and_two_new_ones_take_their_places() -> Res
     })
     .await?;
     for (node, ..) in lost {
-        cluster.meridian(&["layout", "forget", node, "--commit"])?;
+        cluster.meridian(&["layout", "remove-node", node, "--commit"])?;
     }
     for key in 0..KEYS {
         let got = table.get(format!("key {key}")).await?;

@@ -28,7 +28,7 @@ async fn until(client: &Client, of: &Node, state: NodeState) -> Result<NodeView>
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_is_missed_and_is_noticed_when_it_returns() -> Result<()> {
     // Suspect after some 3 s, down after 9.
-    let cluster = Cluster::start_with("three-node", &["links.gossip_interval_ms=300"]).await?;
+    let cluster = Cluster::start_with("three-node", &["internode.gossip_interval_ms=300"]).await?;
     let nodes = cluster.nodes()?;
     let [one, other, victim] = &nodes[..] else { anyhow::bail!("three nodes, not {nodes:?}") };
     let connect =

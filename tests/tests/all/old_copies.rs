@@ -8,7 +8,7 @@ use meridian_tests::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuilt_replica_passes_on_deletes_whose_tombstones_it_never_had() -> Result<()> {
-    let cluster = Cluster::start_with("three-node", &["forgetting.interval_s=1"]).await?;
+    let cluster = Cluster::start_with("three-node", &["gc.interval_s=1"]).await?;
     let run = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
     let restart = |node: &str, script: &str| {
         run(&format!("dev kill {node}"))?;

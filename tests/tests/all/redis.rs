@@ -182,7 +182,7 @@ fn doors(cluster: &Cluster) -> Result<BTreeSet<String>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_client_finds_each_keys_node() -> Result<()> {
-    let cluster = Cluster::start_with("three-node", &["doors.resp_cluster=127.0.0.1:0"]).await?;
+    let cluster = Cluster::start_with("three-node", &["listen.resp_cluster=127.0.0.1:0"]).await?;
     let knows_all = async || doors(&cluster).is_ok_and(|doors| doors.len() == 3);
     eventually("a node knows the doors of all", knows_all).await?;
     let doors = doors(&cluster)?.into_iter().map(|door| format!("redis://{door}"));

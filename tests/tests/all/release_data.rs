@@ -18,6 +18,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use crate::operations::connect;
+use crate::serial_conversion::await_conversion;
 
 /// A release and one of its archives.
 type Fixture = (Release, &'static str);
@@ -214,11 +215,13 @@ async fn delivers_hints((release, archive): Fixture) -> Result<()> {
     };
     // With garbage collection, the nodes would retire the incarnations that made the lost writes.
     let (mut servers, saved) =
-        unpack_from(&release.file(archive), "forgetting.enabled = false", Some(clock))?;
+        unpack_from(&release.file(archive), "gc.enabled = false", Some(clock))?;
     // Roll the WALs back, as a power cut could. The hints are then the only copy of their writes, so
     // anti-entropy cannot hide a failed delivery.
     roll_back_wals(&servers)?;
     servers.start(&binary()?).await?;
+    // The conversion's writes leave hints of their own if a replica is slow.
+    await_conversion(&servers).await?;
     for (node, stored) in servers.nodes.iter().zip(saved["hints"].as_array().unwrap()) {
         let hints = |fate: &str| metric(node, &format!("meridian_hints{{fate=\"{fate}\"}}"));
         eventually("no hint is pending", async || hints("pending") == Some(0)).await?;
@@ -226,7 +229,8 @@ async fn delivers_hints((release, archive): Fixture) -> Result<()> {
         assert_eq!(hints("found"), stored.as_u64(), "hints found by {}", node.name);
         // A hint that is sent twice, or whose write the batchlog replays, counts as superseded.
         let handed_off = hints("delivered").unwrap() + hints("superseded").unwrap();
-        assert_eq!(Some(handed_off), stored.as_u64(), "hints delivered by {}", node.name);
+        let all = stored.as_u64().zip(hints("stored")).map(|(old, new)| old + new);
+        assert_eq!(Some(handed_off), all, "hints delivered by {}", node.name);
     }
     // At ONE a replica answers from its own data.
     let target = Target { node: &servers.nodes[2], keyspace: "rf3", prefix: "hinted" };

@@ -105,8 +105,10 @@ async fn a_client_follows_vnodes_to_a_node_that_joins() -> Result<()> {
     routed_by_token(&table, nodes).await?;
 
     let new = Newcomer::beside(cluster.directory(), "us-4", "us/a/10")?;
-    let join = ["layout", "join", "us-4", "--datacenter", "us", "--number", "10", "--rack", "a"];
-    cluster.run(&[&join[..], &["--links", &new.links, "--commit", "--wait"]].concat()).await?;
+    let join = ["layout", "join", "us-4", "--datacenter", "us", "--node-id", "10", "--rack", "a"];
+    cluster
+        .run(&[&join[..], &["--internode-address", &new.links, "--commit", "--wait"]].concat())
+        .await?;
     assert!(routed_by_token(&table, nodes).await?.contains("us-4"));
     Ok(())
 }

@@ -34,7 +34,7 @@ async fn a_session_is_never_shown_less_than_it_wrote_behind_whichever_door() -> 
     .await?;
 
     for other in ["eu", "ap"] {
-        cluster.meridian(&["dev", "cut", "us", other])?;
+        cluster.meridian(&["dev", "partition", "us", other])?;
     }
     assert_eq!(here.tell(&["SESSION", "ON"])?, "+OK");
     assert_eq!(here.tell(&["SET", "cart", "book"])?, "+OK");

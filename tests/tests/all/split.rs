@@ -95,8 +95,17 @@ fn grow_between_repeats(cluster: &Cluster, nodes: &[Node]) -> Result<Vec<Newcome
     let mut newcomers = Vec::new();
     for (name, number) in [("local-4", "10"), ("local-5", "11")] {
         let new = Newcomer::start(cluster, name, &format!("local/a/{number}"))?;
-        let join =
-            ["layout", "join", name, "--number", number, "--rack", "a", "--links", &new.links];
+        let join = [
+            "layout",
+            "join",
+            name,
+            "--node-id",
+            number,
+            "--rack",
+            "a",
+            "--internode-address",
+            &new.links,
+        ];
         cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
         newcomers.push(new);
     }

@@ -82,7 +82,7 @@ async fn both_sides_of_a_cut_go_on_and_nothing_is_lost() -> Result<()> {
     until_every_replica_shows(&ap_notes, "doomed", &["to be deleted"]).await?;
 
     // Otherwise anti-entropy could carry the first write through ap before eu reads the key.
-    cluster.meridian(&["dev", "cut", "us", "*"])?;
+    cluster.meridian(&["dev", "partition", "us", "*"])?;
     unknown_until_noticed(&cluster).await?;
     let greeting = us_notes.get("greeting").await?;
     us_notes.put_item(item("greeting", Some("howdy"), Some(&greeting))).await?;

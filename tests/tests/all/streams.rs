@@ -179,8 +179,10 @@ async fn a_join_is_streamed_while_commands_need_its_vnodes() -> Result<()> {
     }
     run("rates set streaming_mb=1 --all")?;
     let new = Newcomer::start(&cluster, "local-4", "local/a/10")?;
-    let join =
-        format!("layout join local-4 --number 10 --rack a --links {} --commit --wait", new.links);
+    let join = format!(
+        "layout join local-4 --node-id 10 --rack a --internode-address {} --commit --wait",
+        new.links
+    );
     std::thread::scope(|scope| {
         let joining = scope.spawn(|| run(&join));
         for n in (0..).take_while(|_| !joining.is_finished()) {

@@ -107,7 +107,7 @@ async fn both_sides_of_a_cut_change_counters_sets_and_maps() -> Result<()> {
     us.tell(&["CONSISTENCY", "LOCAL_QUORUM"])?;
 
     for other in ["eu", "ap"] {
-        cluster.meridian(&["dev", "cut", "us", other])?;
+        cluster.meridian(&["dev", "partition", "us", other])?;
     }
     let late = refused_keyspace(&cluster).await?;
     say(

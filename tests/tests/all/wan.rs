@@ -35,7 +35,7 @@ async fn cross(settings: &'static [&'static str]) -> Result<u64> {
     };
     let once = (KEYS * BYTES) as u64..(KEYS * BYTES * 3 / 2) as u64;
 
-    cluster.meridian(&["dev", "cut", "main", "spare", "--wait"])?;
+    cluster.meridian(&["dev", "partition", "main", "spare", "--wait"])?;
     (0..KEYS).try_for_each(|key| put(key, BYTES).map(drop))?;
     let before = crossed();
     cluster.meridian(&["dev", "heal", "--wait"])?;
@@ -56,7 +56,7 @@ async fn cross(settings: &'static [&'static str]) -> Result<u64> {
             cluster.meridian(&["dev", "kill", &node.name])?;
             std::fs::remove_dir_all(cluster.folder().join(&node.name).join("data"))?;
         }
-        cluster.meridian(&["dev", "cut", "main", "spare"])?;
+        cluster.meridian(&["dev", "partition", "main", "spare"])?;
         let before = crossed();
         main.iter().try_for_each(|it| cluster.meridian(&["dev", "start", &it.name]).map(drop))?;
         cluster.meridian(&["dev", "heal", "--wait"])?;

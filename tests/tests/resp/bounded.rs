@@ -90,7 +90,7 @@ async fn stock_is_sold_once_through_a_partition_and_the_loss_of_a_datacenter() -
     run(&mut us[0], ".BINCRBY tea 40;.BINCRBY last 1;.BINCRBY rice 20");
     until(&mut eu[0], ".BGET tea;.BGET last;.BGET rice", "40 1 20").await?;
     until(&mut eu[0], ".BDECRBY last 1", "0").await?;
-    cluster.meridian(&["dev", "cut", "us", "eu"])?;
+    cluster.meridian(&["dev", "partition", "us", "eu"])?;
     assert_eq!((sell(&mut us), sell(&mut eu)), (20, 20));
     assert_eq!(run(&mut eu[0], ".BDECRBY rice 3"), "17");
     cluster.meridian(&["dev", "heal"])?;
@@ -127,7 +127,7 @@ async fn concurrent_creations_keep_their_own_ttls_in_an_export() -> Result<()> {
     let (nodes, file) = (cluster.nodes()?, format!("{}/stock.jsonl", file.path().display()));
     let [mut us, mut eu] = ["us", "eu"]
         .map(|dc| Client::connect(&nodes.iter().find(|it| it.datacenter == dc).unwrap().resp));
-    cluster.meridian(&["dev", "cut", "us", "eu"])?;
+    cluster.meridian(&["dev", "partition", "us", "eu"])?;
     run(&mut eu, ".BINCRBY brief 100;.BINCRBY long 100");
     run(&mut us, ".BINCRBY brief 2;EXPIRE brief 10;.BINCRBY long 2;EXPIRE long 9999");
     cluster.meridian(&["dev", "heal", "--wait"])?;

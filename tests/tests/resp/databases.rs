@@ -24,7 +24,7 @@ fn scan(client: &mut Client) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_ports_share_the_keys_and_flushall_spares_other_tables() -> Result<()> {
-    let settings = &["doors.resp_cluster=127.0.0.1:0", "replication.request_timeout_ms=60000"];
+    let settings = &["listen.resp_cluster=127.0.0.1:0", "replication.request_timeout_ms=60000"];
     let cluster = Cluster::start_with("three-node", settings).await?;
     let mut plain = Client::of_each(&cluster).remove(0);
     let mut keys: Vec<_> = (0..120).map(|n| format!("key{n}")).collect();

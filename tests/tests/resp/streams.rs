@@ -60,7 +60,7 @@ async fn the_conflict_table_is_true() -> Result<()> {
         expect(&mut sides[1], &format!("XRANGE s{n} - +"), "1 2").await;
         expect(&mut sides[1], &format!("XPENDING s{n} g - + 9"), "1 ann").await;
     }
-    cluster.meridian(&["dev", "cut", "us", "eu"])?;
+    cluster.meridian(&["dev", "partition", "us", "eu"])?;
     for (column, side) in sides.iter_mut().enumerate() {
         for (n, row) in rows.iter().enumerate() {
             run(

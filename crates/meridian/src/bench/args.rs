@@ -50,7 +50,7 @@ pub(crate) enum Distribution {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
     /// Client protocol. With `resp`, the target can be any Redis-compatible server.
-    #[arg(long = "protocol", visible_alias = "door", value_name = "PROTOCOL", value_enum, default_value_t = Door::Resp)]
+    #[arg(long = "protocol", value_name = "PROTOCOL", value_enum, default_value_t = Door::Resp)]
     pub(super) door: Door,
     /// Target table. Default: database 0 for RESP, otherwise bench.kv (created as lww).
     #[arg(long)]

@@ -8,10 +8,8 @@ use serde_json::json;
 
 use super::confirm::confirm;
 use super::connect::{ConnectArgs, duration};
-use super::convert::convert;
 use super::output::{Failure, Output};
 use super::schema::{is_new, millis};
-use super::spelling::OneOf;
 use super::table_settings;
 
 #[derive(Debug, Args)]
@@ -33,7 +31,6 @@ pub(super) struct AlterArgs {
     /// Result of a read if the merge function fails: siblings, lww or error.
     #[arg(
         long = "on-merge-error",
-        visible_alias = "on-merge-fault",
         value_name = "ACTION",
         default_value = "siblings",
         requires = "merge"
@@ -45,13 +42,6 @@ pub(super) struct AlterArgs {
     /// Table setting that returns to its default. May be repeated.
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
-    /// Move the SERIAL values that early 0.1.0 stored separately into the table's rows. Lists
-    /// the keys that have two values, and stops if there are any.
-    #[arg(long, conflicts_with_all = ["ttl", "compression", "compaction", "merge", "set", "reset"])]
-    convert_serial: bool,
-    /// Value to keep where a key has two. The other value is lost.
-    #[arg(long, value_name = "SIDE", value_parser = OneOf(&["serial", "plain"]), requires = "convert_serial")]
-    keep: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -110,9 +100,6 @@ impl AlterArgs {
 }
 
 pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure> {
-    if args.convert_serial {
-        return convert(&args.name, args.keep.as_deref(), &args.connect, output).await;
-    }
     let edits = args.edits();
     if edits.is_empty() && args.set.is_empty() && args.reset.is_empty() {
         return Err(anyhow!("no changes specified; see `meridian table alter --help`").into());

@@ -1,7 +1,7 @@
 //! `meridian config`: what is in force and why, and the reference of all keys.
 
 use clap::{Args, Subcommand};
-use meridian_options::{Effective, key_alias};
+use meridian_options::Effective;
 use serde_json::json;
 
 use super::output::{Failure, Output, table};
@@ -35,20 +35,11 @@ fn check(sources: &SourceArgs, output: Output) -> Result<(), Failure> {
     let loaded = sources.load()?;
     let tls = loaded.options.tls.as_ref().map(meridian_tls::NodeTls::load);
     tls.transpose().map_err(anyhow::Error::from)?;
-    loaded.warnings().iter().for_each(|warning| output.warn(warning));
     let rows = loaded.effective.iter();
     if output.json {
-        let mut all = Vec::new();
-        for Effective { key, value, origin } in rows {
-            let origin = origin.to_string();
-            all.push(json!({ "key": key, "value": value, "origin": origin }));
-            // Scripts may look a key up by its earlier name.
-            if let Some(alias) = key_alias(key) {
-                all.push(
-                    json!({ "key": alias, "value": value, "origin": origin, "alias_of": key }),
-                );
-            }
-        }
+        let all = Vec::from_iter(rows.map(|Effective { key, value, origin }| {
+            json!({ "key": key, "value": value, "origin": origin.to_string() })
+        }));
         return output.line(json!({ "ok": true, "effective": all }));
     }
     let mut listing = table(["key", "value", "source"]);

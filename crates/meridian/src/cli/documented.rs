@@ -1,4 +1,4 @@
-//! Checks that the command lines in the documentation, and the aliases, are accepted.
+//! Checks that the command lines in the documentation are accepted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -75,30 +75,4 @@ fn every_documented_command_is_accepted() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(found > 40, "only {found} commands were found");
-}
-
-#[test]
-fn aliases_parse_like_the_standard_names() {
-    // Each `a/b` is a standard name and its alias.
-    for line in [
-        "dev --topology/--shape one-node",
-        "dev partition/cut us eu",
-        "bench --protocol/--door rest",
-        "layout decommission/leave a --dead/--gone a,b",
-        "layout remove-node/forget a",
-        "layout remove-datacenter eu --dead/--gone",
-        "layout set-capacity/weigh a 0.5",
-        "layout set-replication/replicas shop 2",
-        "layout join a --node-id/--number 9 --rack r --internode-address/--links a:1",
-        "table create a.b --on-merge-error/--on-merge-fault lww",
-        "table alter a.b --merge max --on-merge-error/--on-merge-fault lww",
-        "chaos measure/figures startup/begin partition/cut hundred-nodes/hundred",
-        "chaos measure --partition/--cut 1s --downtime/--away 2s",
-    ] {
-        let pairs = ["meridian"].into_iter().chain(line.split(' '));
-        let (standard, alias): (Vec<_>, Vec<_>) =
-            pairs.map(|word| word.split_once('/').unwrap_or((word, word))).unzip();
-        let parse = |words| format!("{:?}", Cli::try_parse_from(words).unwrap());
-        assert_eq!(parse(standard), parse(alias));
-    }
 }

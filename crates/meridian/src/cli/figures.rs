@@ -1,4 +1,4 @@
-//! `meridian chaos figures`: what healing costs, counted in simulated worlds.
+//! `meridian chaos measure`: what healing costs, counted in simulated worlds.
 
 use clap::{ArgMatches, Args, ValueEnum};
 use meridian_chaos::figures::{self, Figure, FigureError};
@@ -19,34 +19,34 @@ pub(super) struct FiguresArgs {
     #[arg(long, default_value_t = 100)]
     differing: u64,
     /// Duration of the network partition for `partition`.
-    #[arg(long = "partition", visible_alias = "cut", value_name = "TIME", default_value = "10m")]
+    #[arg(long = "partition", value_name = "TIME", default_value = "10m")]
     cut: Micros,
     /// Measurement window before and after the node joins, for `join`.
     #[arg(long, default_value = "20s")]
     window: Micros,
     /// Node downtime for `hints`.
-    #[arg(long = "downtime", visible_alias = "away", value_name = "TIME", default_value = "60m")]
+    #[arg(long = "downtime", value_name = "TIME", default_value = "60m")]
     away: Micros,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Wanted {
     /// Time until a new cluster serves reads.
-    #[value(name = "startup", alias = "begin")]
+    #[value(name = "startup")]
     Begin,
     /// Anti-entropy traffic between replicas that are in sync.
     InSync,
     /// Repair of a few inconsistent rows among many.
     Recovery,
     /// Partition of a datacenter under load.
-    #[value(name = "partition", alias = "cut")]
+    #[value(name = "partition")]
     Cut,
     /// Hinted handoff after a long outage.
     Hints,
     /// Adding a node under load.
     Join,
     /// 100 nodes for ten minutes; needs several GB of memory.
-    #[value(name = "hundred-nodes", alias = "hundred")]
+    #[value(name = "hundred-nodes")]
     Hundred,
     /// Balance and messages per request while a cluster grows from 1 to 100 nodes.
     Growth,

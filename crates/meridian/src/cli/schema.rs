@@ -39,12 +39,7 @@ enum TableCommand {
         #[arg(long)]
         sort_key: bool,
         /// Result of a read if the merge function fails: siblings, lww or error.
-        #[arg(
-            long = "on-merge-error",
-            visible_alias = "on-merge-fault",
-            value_name = "ACTION",
-            default_value = "siblings"
-        )]
+        #[arg(long = "on-merge-error", value_name = "ACTION", default_value = "siblings")]
         on_merge_fault: OnMergeFault,
         /// Default time to live of values, such as 1h or 30d.
         #[arg(long, value_parser = duration)]

@@ -19,7 +19,7 @@ pub(crate) struct DevArgs {
     pub(super) command: Option<DevCommand>,
     /// Built-in topology (one-node, three-node, two-dc-uneven, three-dc, five-dc) or path of a
     /// .toml file. Default: as in the previous run, otherwise three-dc.
-    #[arg(long = "topology", visible_alias = "shape", value_name = "NAME|FILE")]
+    #[arg(long = "topology", value_name = "NAME|FILE")]
     pub(super) shape: Option<String>,
     /// Simulate the topology's latency, jitter and loss between datacenters.
     #[arg(long)]
@@ -71,7 +71,7 @@ pub(super) enum DevCommand {
     /// Show nodes, listen addresses, memory use and links between datacenters.
     Status,
     /// Create a network partition between datacenters, racks or nodes.
-    #[command(name = "partition", visible_alias = "cut")]
+    #[command(name = "partition")]
     Cut {
         #[command(flatten)]
         link: LinkArgs,

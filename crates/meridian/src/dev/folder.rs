@@ -48,8 +48,6 @@ struct Memory {
 pub(super) struct Folder {
     path: PathBuf,
     memory: Memory,
-    /// Whether configuration files use the key names of the first release.
-    released_keys: bool,
     /// Released by the system when this process ends, however it ends.
     _lock: File,
     /// Deletes a temporary folder.
@@ -74,7 +72,7 @@ impl Folder {
             clear(&path)?;
         }
         let memory = memory(&path, shape)?;
-        Ok(Self { path, memory, released_keys: false, _lock: lock, temporary: None })
+        Ok(Self { path, memory, _lock: lock, temporary: None })
     }
 
     /// Takes a new folder, whose cluster uses free ports.
@@ -87,11 +85,6 @@ impl Folder {
 
     pub(super) fn is_temporary(&self) -> bool {
         self.temporary.is_some()
-    }
-
-    /// Writes configuration files that every release can read.
-    pub(super) fn use_released_keys(&mut self) {
-        self.released_keys = true;
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -158,10 +151,6 @@ impl Folder {
         let Ports { links, resp, rest, grpc } = ports;
         let [links, resp, rest, grpc] =
             [links, resp, rest, grpc].map(|port| local(port).to_string());
-        let [topology, internode, listen] = match self.released_keys {
-            true => ["shape", "links", "doors"],
-            false => ["topology", "internode", "listen"],
-        };
         let mut sections = vec![
             ("node", vec![("name", name.to_owned()), ("data_dir", "data".to_owned())]),
             (
@@ -169,15 +158,13 @@ impl Folder {
                 vec![
                     ("name", "dev".to_owned()),
                     ("secret", self.secret()?),
-                    (topology, self.memory.shape.clone()),
+                    ("topology", self.memory.shape.clone()),
                 ],
             ),
-            (internode, vec![("listen", links)]),
-            (listen, vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
+            ("internode", vec![("listen", links)]),
+            ("listen", vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
+            ("storage", vec![("memory_mb", NODE_MEMORY_MB.to_string())]),
         ];
-        if !self.released_keys {
-            sections.push(("storage", vec![("memory_mb", NODE_MEMORY_MB.to_string())]));
-        }
         let peers: Vec<_> = peers.iter().map(|(name, at)| (name.as_str(), at.clone())).collect();
         sections.push(("peers", peers));
         let mut text =
@@ -341,9 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn a_written_configuration_is_a_valid_one() {
+    fn a_valid_configuration_replaces_that_of_an_earlier_release() {
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder::take(home.path(), false, Some("three-node")).unwrap();
+        let memory =
+            r#"{"version":1,"shape":"three-node","choice":"stable","base_port":5001,"ports":{}}"#;
+        fs::write(home.path().join(MEMORY), memory).unwrap();
+        fs::create_dir(home.path().join("local-1")).unwrap();
+        fs::write(home.path().join("local-1/node.toml"), "[doors]\nresp = 'off'").unwrap();
+        let folder = Folder::take(home.path(), false, None).unwrap();
         let ports = Ports { links: 5_001, resp: 7_001, rest: 8_001, grpc: 9_001 };
         let peers = ["local-2", "local-3"].map(|name| (name.to_owned(), "127.0.0.1:1".to_owned()));
         let config = folder.write_config("local-1", ports, &peers.into()).unwrap();

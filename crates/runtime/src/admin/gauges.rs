@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_lsm::TreeStats;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_store::{Store, StoreStats};
-use meridian_telemetry::{HintFate, StorageGauge};
+use meridian_telemetry::HintFate;
 use meridian_transport::ClassStats;
 use prometheus_client::metrics::counter::Counter;
 
@@ -43,7 +43,7 @@ impl Gauges {
     fn sample_details(&self) {
         self.streams.sample();
         let with_markers = self.store.collectable(None, usize::MAX).len();
-        self.env.metrics().storage().set(StorageGauge::VnodesWithMarkers, with_markers as u64);
+        self.env.metrics().storage().tombstone_vnodes.set(with_markers as u64);
         for stats in self.rpc.links().iter().flat_map(|links| links.stats()) {
             let Some(peer) = self.cluster.peers().get(stats.id) else { continue };
             let sum = |of: fn(&ClassStats) -> u64| stats.classes.iter().map(|(_, c)| of(c)).sum();
@@ -60,7 +60,6 @@ impl Gauges {
         let lags = self.completeness.lags();
         for peer in self.cluster.peers().iter() {
             let Some(dc) = self.cluster.topology().dc_of(peer.id) else {
-                peer.metrics.clock_behind_time.set(0);
                 self.env.metrics().health().remove_replication_lag(&peer.labels.0, &peer.labels.1);
                 continue;
             };
@@ -68,7 +67,6 @@ impl Gauges {
                 .get(&dc)
                 .copied()
                 .unwrap_or_else(|| Some(self.reporter.lag(peer.id).behind_ms));
-            peer.metrics.clock_behind_time.set(lag_ms.map_or(i64::MAX, gauge));
             let seconds = lag_ms.map_or(f64::INFINITY, |it| it as f64 / 1e3);
             self.env.metrics().health().set_replication_lag(
                 &peer.labels.0,
@@ -119,7 +117,6 @@ impl Gauges {
         admission.waiting_bytes.set(gauge(self.load.admission.waiting()));
         let (resources, disk) = (self.env.metrics().resources(), self.store.room());
         let lag_ms = self.load.admission.measured_lag_ms(now);
-        admission.lag_ms.set(gauge(lag_ms));
         resources.scheduling_delay_seconds.set(lag_ms as f64 / 1e3);
         if let Some(disk) = disk {
             resources.disk_free_bytes.set(disk.free);
@@ -175,34 +172,26 @@ impl Gauges {
         let level_zero = |tree: &TreeStats| tree.levels.first().map_or(0, |level| level.tables);
         let rows = stats.tables.iter().map(|table| table.estimated_rows).sum();
         let outlook = self.rebuild_state.status();
-        for (figure, value) in [
-            (StorageGauge::EstimatedRows, rows),
-            (StorageGauge::TableBytes, stats.disk_bytes),
-            (StorageGauge::TableFiles, trees(tables)),
-            (StorageGauge::LevelZeroFiles, trees(level_zero)),
-            (StorageGauge::MemtableBytes, engine.memtable_bytes),
-            (StorageGauge::SealedMemtables, trees(|tree| tree.sealed_memtables)),
-            (StorageGauge::CompactionDebtBytes, engine.pending_compaction_bytes),
-            (StorageGauge::StallNanos, engine.slowdown_nanos),
-            (StorageGauge::Stops, engine.stops),
-            (StorageGauge::WalBytes, engine.wal.segment_bytes),
-            (StorageGauge::ForgottenEntries, stats.forgotten_entries),
-            (StorageGauge::ForgottenRows, stats.forgotten_rows),
-            (StorageGauge::RebuildingVnodes, outlook.vnodes as u64),
-            (StorageGauge::StuckVnodes, outlook.stuck as u64),
-            (StorageGauge::BlockCacheBytes, engine.cache.bytes),
-            (StorageGauge::BlockCacheHits, engine.cache.hits),
-            (StorageGauge::BlockCacheMisses, engine.cache.misses),
-        ] {
-            storage.set(figure, value);
-        }
-        let jobs = storage.engine();
-        jobs.flushed_bytes.set(trees(|tree| tree.flushed_bytes));
-        jobs.compactions_running.set(engine.running_compactions);
-        jobs.compactions.set(trees(|tree| tree.compactions));
-        jobs.compaction_read_bytes.set(trees(|tree| tree.compaction_read_bytes));
-        jobs.compaction_written_bytes.set(trees(|tree| tree.compaction_written_bytes));
-        jobs.storage_job_failures.set(engine.job_failures);
+        storage.estimated_rows.set(rows);
+        storage.data_size_bytes.set(stats.disk_bytes);
+        storage.sstables.set(trees(tables));
+        storage.level0_sstables.set(trees(level_zero));
+        storage.memtable_size_bytes.set(engine.memtable_bytes);
+        storage.flushes_pending.set(trees(|tree| tree.sealed_memtables));
+        storage.compaction_pending_bytes.set(engine.pending_compaction_bytes);
+        storage.write_stall_seconds.set(engine.slowdown_nanos as f64 / 1e9);
+        storage.write_stops.set(engine.stops);
+        storage.wal_size_bytes.set(engine.wal.segment_bytes);
+        storage.gc_entries.set(stats.forgotten_entries);
+        storage.gc_rows.set(stats.forgotten_rows);
+        storage.rebuilding_vnodes.set(outlook.vnodes as u64);
+        storage.stuck_vnodes.set(outlook.stuck as u64);
+        storage.flushed_bytes.set(trees(|tree| tree.flushed_bytes));
+        storage.compactions_running.set(engine.running_compactions);
+        storage.compactions.set(trees(|tree| tree.compactions));
+        storage.compaction_read_bytes.set(trees(|tree| tree.compaction_read_bytes));
+        storage.compaction_written_bytes.set(trees(|tree| tree.compaction_written_bytes));
+        storage.storage_job_failures.set(engine.job_failures);
     }
 
     pub(crate) async fn run(self: Arc<Self>) {

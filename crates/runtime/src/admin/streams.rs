@@ -43,7 +43,7 @@ impl Streams {
 
     /// Updates the metrics, and releases what finished and abandoned streams hold.
     pub(super) fn sample(&self) {
-        let (streams, metrics) = (self.measure(), self.env.metrics().storage().engine());
+        let (streams, metrics) = (self.measure(), self.env.metrics().storage());
         let sum = |of: fn(&StreamStatus) -> u64| streams.iter().map(|it| of(&it.1)).sum();
         metrics.stream_received_bytes.set(sum(|it| it.received_bytes));
         metrics.stream_remaining_bytes.set(sum(StreamStatus::remaining_bytes));

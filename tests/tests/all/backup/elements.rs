@@ -87,7 +87,7 @@ async fn only_changed_elements_are_saved_and_the_whole_key_comes_back() -> Resul
         "HDEL hash x y z,HDEL map f,DEL cleared,SADD cleared a,PEXPIREAT renewed {FAR}"
     ))?;
     write(&format!("DEL emptied,SADD emptied{names},PEXPIREAT emptied {FAR}"))?;
-    cli(&cluster, "dev cut us eu --wait")?;
+    cli(&cluster, "dev partition us eu --wait")?;
     run(eu, "SADD hidden a,RPUSH list eu,HINCRBY hash n 1,ZADD scores 1 eu")?;
     // The next backup misses this key, which the renewal in `eu` then revives.
     run(eu, &format!("PEXPIREAT ended {}", FAR + 1))?;

@@ -75,7 +75,7 @@ async fn items_indexes_and_bounded_counters_come_back() -> Result<()> {
     let backup = || anyhow::Ok(backups.run(&create)?["read_bytes"].as_u64().unwrap());
     assert!(backup()? > 30_000);
 
-    cli(&cluster, "dev cut us eu --wait")?;
+    cli(&cluster, "dev partition us eu --wait")?;
     // Together they exceed the cap on siblings.
     for (node, first) in [(us, 0), (eu, 60)] {
         let siblings = Vec::from_iter((first..first + 60).map(|n| put("s", &n.to_string())));

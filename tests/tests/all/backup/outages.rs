@@ -36,7 +36,7 @@ async fn a_backup_leaves_a_node_that_is_cut_off_or_says_that_it_fails() -> Resul
     let has_begun = |name| nodes.iter().any(|node| recovery_point(node, name).is_some());
     eventually("both have a backup", async || has_begun("all") && has_begun("o\\\"ne")).await?;
 
-    cli(&cluster, "dev cut local-1 * --wait")?;
+    cli(&cluster, "dev partition local-1 * --wait")?;
     eventually("the majority writes", async || run(&nodes[1], "SELECT app.t,SET k new").is_ok())
         .await?;
     let written = Some(std::time::UNIX_EPOCH.elapsed()?.as_secs());

@@ -45,7 +45,7 @@ async fn each_element_keeps_its_lifetime() -> Result<()> {
              LPUSH queue c, LINSERT queue AFTER c a, PEXPIREAT queue {FAR}"
         ),
     )?;
-    source.meridian(&["dev", "cut", "us", "eu", "--wait"])?;
+    source.meridian(&["dev", "partition", "us", "eu", "--wait"])?;
     run(
         eu,
         "SADD set b, HINCRBY hash f 2, HSET hash g 1, ZINCRBY scores 0.5 a, INCRBY number 2, SADD \
@@ -109,7 +109,7 @@ async fn a_backup_has_every_acknowledged_write_or_names_the_unread_nodes() -> Re
     let (folder, create) = (tempfile::tempdir()?, format!("backup create --address {}", us.grpc));
     let location = Location::directory(folder.path());
     location.run(&create)?;
-    source.meridian(&["dev", "cut", "us", "eu", "--wait"])?;
+    source.meridian(&["dev", "partition", "us", "eu", "--wait"])?;
     rest(eu, "PUT /v1/kv/both/rows/far?consistency=ONE", "far")?;
     rest(us, "PUT /v1/kv/remote/rows/pending?consistency=ANY", "pending")?;
 

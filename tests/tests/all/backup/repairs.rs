@@ -68,7 +68,7 @@ async fn a_half_repaired_key_is_refused_until_it_is_whole() -> Result<()> {
     let first = Vec::from_iter((0..2_100).map(|n| put(&format!("{n:04}"), &"x".repeat(1_000))));
     write(eu, "app/chat/k?consistency=all", &first)?;
     cli(&cluster, "rates set cross_dc_mb=1 --node us-1")?;
-    cli(&cluster, "dev cut us eu --wait")?;
+    cli(&cluster, "dev partition us eu --wait")?;
     for (name, value) in fillers() {
         run(eu, &format!("SELECT app.hash,HSET k {name} {value}"))?;
         write(eu, "app/chat/k", &[put(&name, &value)])?;
@@ -85,7 +85,7 @@ async fn a_half_repaired_key_is_refused_until_it_is_whole() -> Result<()> {
     // These writes overtake the repair. Only the increment brings part of an earlier batch.
     run(eu, "SELECT app.sums,HINCRBY k a 1,SELECT app.plain,HSET k a new z new")?;
     shows(us, "SELECT app.plain,HGET k a", "new").await?;
-    cli(&cluster, "dev cut us eu --wait")?;
+    cli(&cluster, "dev partition us eu --wait")?;
     tokio::try_join!(is_refused(us, hash), is_refused(us, sums))?;
     assert_eq!(export(&client, hash, "salvage").await?, "new");
     assert_eq!(export(&client, plain, "reachable").await?, "new new");
@@ -95,7 +95,7 @@ async fn a_half_repaired_key_is_refused_until_it_is_whole() -> Result<()> {
         rest(us, "GET /v1/items/app/chat/k?prefix=a", "").is_ok_and(|it| it["items"][0].is_object())
     };
     eventually("the repair reaches the partition", has_begun).await?;
-    cli(&cluster, "dev cut us eu --wait")?;
+    cli(&cluster, "dev partition us eu --wait")?;
     is_refused(us, chat).await?;
 
     // The source of a repair has the rest.

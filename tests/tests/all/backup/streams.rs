@@ -39,7 +39,7 @@ async fn a_stream_comes_back_with_its_groups() -> Result<()> {
     let create = format!("backup create --replicas all {address}");
     backups.run(&create)?;
 
-    cli("dev cut us eu --wait")?;
+    cli("dev partition us eu --wait")?;
     run(eu, table, "XADD log 400 from eu, XADD uneven 2 b \u{1}, RPUSH retyped a")?;
     run(us, table, "XADD log 400 from us, XACK log g 1, XDEL log 7, XADD retyped 1 a 1")?;
     run(us, table, &format!("PEXPIREAT uneven {FAR}, XGROUP CREATE empty g 5 MKSTREAM"))?;
@@ -113,7 +113,7 @@ async fn an_imported_group_skips_only_what_it_had_read() -> Result<()> {
         "DEL long live concurrent later reused, XGROUP CREATE live g 0 MKSTREAM, XADD live 50 f v",
     )?;
 
-    cli("dev cut us eu --wait")?;
+    cli("dev partition us eu --wait")?;
     run(us, table, "XADD concurrent 50 f v, XADD reused 1 f new")?;
     for file in [newer, older] {
         file.run(&format!("import --table {table} --address {}", eu.grpc))?;

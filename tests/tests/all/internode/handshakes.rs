@@ -13,7 +13,7 @@ async fn a_node_with_another_configuration_is_refused_and_doctor_names_the_diffe
 {
     let deployment = Deployment::new(3)?;
     let [first, _second] = deployment.start().await?;
-    let edited = |old, new| format!("cluster.shape={}", deployment.topology.replace(old, new));
+    let edited = |old, new| format!("cluster.topology={}", deployment.topology.replace(old, new));
     let cases = [
         (edited("'r2'", "'r0'"), "n2 in dc, rack r0"),
         (edited("about", "partitioner = 'md5'\nabout"), "`md5`"),
@@ -63,7 +63,7 @@ async fn a_second_process_is_refused_but_a_restart_or_a_replacement_is_not() -> 
     for data_dir in [copy, empty] {
         let elsewhere = [
             format!("node.data_dir={}", data_dir.display()),
-            format!("links.listen={}", free_address()?),
+            format!("internode.listen={}", free_address()?),
         ];
         let log = deployment.spawn(1, &elsewhere)?.fails().await?;
         ensure!(log.contains("already running as n1 and is connected to n0"), "{log}");

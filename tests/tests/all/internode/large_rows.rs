@@ -70,10 +70,11 @@ async fn a_large_row_moves_to_a_new_node_and_every_client_resolves_one() -> Resu
         add_siblings(&old, key, "abc", 6).await?;
     }
     let address = free_address()?;
-    let new =
-        deployment.spawn(1, &["node.joins=dc/r1/2".into(), format!("links.listen={address}")])?;
-    let replace = ["layout", "replace", "n0", "--by", "n1", "--number", "2", "--rack", "r1"];
-    let output = old.cli(&[&replace[..], &["--links", &address, "--commit"]].concat())?;
+    let new = deployment
+        .spawn(1, &["node.join_as=dc/r1/2".into(), format!("internode.listen={address}")])?;
+    let replace = ["layout", "replace", "n0", "--by", "n1", "--node-id", "2", "--rack", "r1"];
+    let output =
+        old.cli(&[&replace[..], &["--internode-address", &address, "--commit"]].concat())?;
     new.sees(2).await.context(output)?;
     let has_moved =
         async || old.cli(&["layout", "status"]).is_ok_and(|it| it.contains("\"moving\":[]"));

@@ -98,7 +98,7 @@ async fn seeded_nodes_join_move_and_return_after_a_wipe() -> Result<()> {
     for server in [n1, n2, n3] {
         server.stop().await?;
     }
-    let moved = [format!("links.listen={}", free_address()?)];
+    let moved = [format!("internode.listen={}", free_address()?)];
     let n1 = deployment.spawn(1, &moved)?;
     let n2 = deployment.spawn_seeded(2, nobody, &[])?;
     n2.sees(3).await?;

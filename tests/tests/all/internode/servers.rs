@@ -41,9 +41,9 @@ impl Deployment {
 
     /// Starts a node's process. `overrides` are `KEY=VALUE` settings.
     pub(super) fn spawn(&self, node: usize, overrides: &[String]) -> Result<Server> {
-        let mut settings = vec![format!("cluster.shape={}", self.topology)];
+        let mut settings = vec![format!("cluster.topology={}", self.topology)];
         settings.extend(self.addresses.iter().enumerate().map(|(n, address)| match n == node {
-            true => format!("links.listen={address}"),
+            true => format!("internode.listen={address}"),
             false => format!("peers.n{n}={address}"),
         }));
         self.spawn_with(node, &[&settings[..], overrides].concat())
@@ -74,9 +74,9 @@ impl Deployment {
             format!("node.name=n{node}"),
             format!("node.data_dir={}", self.data_dir(node).display()),
             format!("cluster.secret={SECRET}"),
-            format!("doors.grpc={grpc}"),
-            format!("doors.rest={rest}"),
-            format!("doors.resp={resp}"),
+            format!("listen.grpc={grpc}"),
+            format!("listen.rest={rest}"),
+            format!("listen.resp={resp}"),
             // Unoptimised builds move large values slowly.
             "replication.request_timeout_ms=60000".to_owned(),
         ];

@@ -58,7 +58,7 @@ enum ChaosCommand {
     /// inconclusive.
     Check(check::CheckArgs),
     /// Measure the cost of repair in messages, bytes and simulated time.
-    #[command(name = "measure", visible_alias = "figures")]
+    #[command(name = "measure")]
     Figures(FiguresArgs),
 }
 

@@ -28,7 +28,7 @@ pub(super) struct ScenarioArgs {
     scenario_option: Option<String>,
     /// Replace the scenario's topology with a built-in one (one-node, three-node, two-dc-uneven,
     /// three-dc, five-dc) or a .toml file.
-    #[arg(long, visible_alias = "shape", value_name = "NAME|FILE")]
+    #[arg(long, value_name = "NAME|FILE")]
     pub(super) topology: Option<String>,
 }
 

@@ -45,7 +45,7 @@ enum LayoutCommand {
     /// Shows all datacenters, unless --datacenter names one.
     Status(StatusArgs),
     /// Move all data off a node so that it can be shut down.
-    #[command(name = "decommission", visible_alias = "leave")]
+    #[command(name = "decommission")]
     Leave {
         /// Node name.
         node: String,
@@ -79,7 +79,7 @@ enum LayoutCommand {
         how: ChangeArgs,
     },
     /// Set a node's relative capacity, which determines its share of the vnodes.
-    #[command(name = "set-capacity", visible_alias = "weigh")]
+    #[command(name = "set-capacity")]
     Weigh {
         /// Node name.
         node: String,
@@ -107,7 +107,7 @@ enum LayoutCommand {
     /// Requests pause briefly. A split cannot be undone.
     Split(split::SplitArgs),
     /// Remove a decommissioned, stopped node from the cluster membership.
-    #[command(name = "remove-node", visible_alias = "forget")]
+    #[command(name = "remove-node")]
     Forget {
         /// Node name.
         node: String,
@@ -115,7 +115,7 @@ enum LayoutCommand {
         how: ChangeArgs,
     },
     /// Change the replication factor of a keyspace in one datacenter.
-    #[command(name = "set-replication", visible_alias = "replicas")]
+    #[command(name = "set-replication")]
     Replicas {
         /// Keyspace name.
         keyspace: String,
@@ -132,7 +132,7 @@ enum LayoutCommand {
         #[arg(requires = "gone")]
         others: Vec<String>,
         /// Declare all its nodes permanently dead, and remove it even if it holds replicas.
-        #[arg(long = "dead", visible_alias = "gone")]
+        #[arg(long = "dead")]
         gone: bool,
         /// Apply the change. Without this flag, only print the warnings (dry run).
         #[arg(long)]
@@ -161,18 +161,13 @@ struct StatusArgs {
 #[derive(Debug, Args)]
 struct NewNodeArgs {
     /// ID of a new node that is not running yet: the one in its `node.join_as`.
-    #[arg(long = "node-id", visible_alias = "number", value_name = "ID", requires_all = ["rack", "links"])]
+    #[arg(long = "node-id", value_name = "ID", requires_all = ["rack", "links"])]
     number: Option<u32>,
     /// Rack of a new node.
     #[arg(long, requires = "number")]
     rack: Option<String>,
     /// Address at which other nodes reach a new node.
-    #[arg(
-        long = "internode-address",
-        visible_alias = "links",
-        value_name = "HOST:PORT",
-        requires = "number"
-    )]
+    #[arg(long = "internode-address", value_name = "HOST:PORT", requires = "number")]
     links: Option<String>,
 }
 
@@ -187,7 +182,7 @@ impl NewNodeArgs {
 struct ChangeArgs {
     /// Permanently dead nodes (comma-separated) that the change must not wait for. Writes that only
     /// these nodes hold are lost.
-    #[arg(long = "dead", visible_alias = "gone", value_name = "NODE", value_delimiter = ',')]
+    #[arg(long = "dead", value_name = "NODE", value_delimiter = ',')]
     gone: Vec<String>,
     /// Apply the change. Without this flag, only print the plan (dry run).
     #[arg(long)]

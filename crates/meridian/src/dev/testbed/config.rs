@@ -77,7 +77,7 @@ pub(super) fn write_topology(
     Ok(path)
 }
 
-/// The keys that the scenario sets, by the names that every release accepts.
+/// The keys that the scenario sets.
 pub(super) fn settings(
     scenario: &Scenario,
     newcomer: Option<&NodeInfo>,
@@ -102,12 +102,12 @@ pub(super) fn settings(
         ("storage.memtable_mb", node.memtable_bytes.map(|it| it.div_ceil(1 << 20).to_string())),
         ("replication.hint_window_s", node.hint_window.map(seconds)),
         ("replication.anti_entropy_interval_ms", node.anti_entropy_every.map(millis)),
-        ("forgetting.interval_s", node.forget_every.map(seconds)),
+        ("gc.interval_s", node.forget_every.map(seconds)),
         ("verification.interval_s", node.verify_every.map(seconds)),
-        ("links.down_after_ms", node.down_after.map(millis)),
-        ("links.keep_alive_ms", node.down_after.map(|after| millis(Micros(after.0 / 6)))),
-        ("node.joins", joins),
-        ("doors.advertise", advertised.map(|host| host.to_string())),
+        ("internode.down_after_ms", node.down_after.map(millis)),
+        ("internode.keep_alive_ms", node.down_after.map(|after| millis(Micros(after.0 / 6)))),
+        ("node.join_as", joins),
+        ("listen.advertise", advertised.map(|host| host.to_string())),
     ];
     keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
 }

@@ -136,9 +136,6 @@ impl Testbed {
         config::check(scenario, schedule, &newcomers)?;
         let file = config::write_topology(scenario, &newcomers, settings.folder)?;
         let mut folder = Folder::take(settings.folder, false, file.to_str())?;
-        if settings.binary.or(settings.upgrade_from).is_some() {
-            folder.use_released_keys();
-        }
         let program = match settings.binary {
             Some(binary) => binary.to_owned(),
             None => std::env::current_exe().context("cannot locate the meridian executable")?,
