@@ -258,7 +258,7 @@ pub fn binary() -> Result<PathBuf> {
     let profile = test.ancestors().nth(5).context("tests run from target/*/build/PACKAGE/*/out")?;
     let binary = profile.join("meridian");
     if !binary.exists() {
-        bail!("{} is not there; run `cargo build -p meridian` first", binary.display());
+        bail!("{} is not there; run `cargo build` first", binary.display());
     }
     Ok(binary)
 }

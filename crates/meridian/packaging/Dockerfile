@@ -7,7 +7,7 @@ WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --locked --profile dist --features compiled-merges \
+    cargo build --locked -p meridian --profile dist --features compiled-merges \
     && install --strip target/dist/meridian /meridian
 
 FROM debian:trixie-slim

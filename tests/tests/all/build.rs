@@ -1,5 +1,5 @@
-//! Checks that `cargo run` and every `cargo test -p` share their compiled dependencies, and that
-//! the SDK's include no part of the server.
+//! Checks that `cargo run` and every `cargo test -p` share their compiled dependencies, that
+//! the product's include no test support, and that the SDK's include no part of the server.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ fn every_package_builds_with_the_same_features() {
     let (workspace, packages) = (compiled(&["--workspace"]), rooms());
     let linked_somewhere = linked(&["--workspace"]);
     let tests = packages.keys().filter(|name| *name != STANDALONE).map(|name| vec!["-p", name]);
-    let programs = ["meridian", "meridian-examples"].map(|name| vec!["-p", name, "-e", "no-dev"]);
+    let programs = [vec!["-e", "no-dev"], vec!["-p", "meridian-examples", "-e", "no-dev"]];
     let mut needed = BTreeSet::new();
     for selection in one_in(6, tests).into_iter().chain(programs) {
         let own = compiled(&selection);
@@ -40,6 +40,20 @@ fn every_package_builds_with_the_same_features() {
         }
     }
     assert!(needed.is_empty(), "compiled twice; add to crates/features/Cargo.toml: {needed:#?}");
+}
+
+#[test]
+fn the_product_cannot_pause_tokios_clock() {
+    let can_pause = |selection: &[&str]| {
+        compiled(selection).iter().any(|it| it.starts_with("tokio v") && it.contains("test-util"))
+    };
+    assert!(can_pause(&["--workspace"]), "the feature has another name");
+    assert!(!can_pause(&["-p", "meridian", "-e", "no-dev"]));
+    for recipe in ["Dockerfile", "build-deb", "build-pgo"] {
+        let path = format!("{}/../crates/meridian/packaging/{recipe}", env!("CARGO_MANIFEST_DIR"));
+        let text = std::fs::read_to_string(path).unwrap();
+        assert!(text.contains("cargo build --locked -p meridian "), "{recipe} builds more");
+    }
 }
 
 #[test]
