@@ -5,11 +5,11 @@ use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
 use std::path::Path;
 use std::time::SystemTime;
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
 use crate::ReadError;
-use crate::error::Result;
+use crate::error::{Result, at_line};
 use crate::transcode::Transcoder;
 
 /// The formats are recognized by this much of the start of the text.
@@ -28,6 +28,9 @@ const UNSUPPORTED: [(&[u8], &str); 8] = [
     (b"\xff\xfe\0\0", "UTF-32 text; save it as UTF-8"),
     (b"\0\0\xfe\xff", "UTF-32 text; save it as UTF-8"),
 ];
+
+const UNMARKED: &str = "the text has zero bytes and no byte order mark; name its encoding with \
+    --encoding, such as utf-16le or utf-16be";
 
 type Stream = Box<dyn Read + Send>;
 
@@ -112,20 +115,24 @@ impl Input {
         if let Some(what) = known.map(|it| it.1).or(is_tar.then_some("a tar archive; unpack it")) {
             return Err(ReadError::Invalid(format!("the file is {what}")));
         }
-        let (encoding, mark) = Encoding::for_bom(&start).unwrap_or_else(|| {
-            let guess = match start[..] {
-                [1..0x80, 0, 1..0x80, 0, ..] => UTF_16LE,
-                [0, 1..0x80, 0, 1..0x80, ..] => UTF_16BE,
-                _ => UTF_8,
-            };
-            (self.encoding.unwrap_or(guess), 0)
-        });
+        let (encoding, mark) = match (Encoding::for_bom(&start), self.encoding) {
+            (Some(marked), _) => marked,
+            (None, Some(named)) => (named, 0),
+            (None, None) if first_line_has_zero(&start) => return Err(at_line(1, UNMARKED)),
+            (None, None) => (UTF_8, 0),
+        };
         stream.read_exact(&mut [0; 3][..mark])?;
         if encoding == UTF_8 {
             return Ok(stream);
         }
         Ok(Box::new(Transcoder::new(BufReader::with_capacity(BUFFER_BYTES, stream), encoding)))
     }
+}
+
+/// UTF-16 can be valid UTF-8, but its line end has a zero byte before or after the line feed.
+fn first_line_has_zero(start: &[u8]) -> bool {
+    let end = start.iter().position(|byte| *byte == b'\n').unwrap_or(start.len());
+    start.iter().take(end + 2).any(|byte| *byte == 0)
 }
 
 fn version(file: &File) -> io::Result<(u64, Option<SystemTime>)> {

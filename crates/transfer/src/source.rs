@@ -15,7 +15,7 @@ use crate::table::{Layout, TableReader, is_total};
 use crate::{DeclaredType, Header, Input, ReadError, TableSyntax, dynamodb};
 
 /// The number of records between two reports of progress.
-pub(crate) const REPORT_EVERY: u64 = 4_096;
+const REPORT_EVERY: u64 = 4_096;
 
 /// A record, or why a line has none.
 pub(crate) type Parsed = std::result::Result<Record, String>;
@@ -178,14 +178,7 @@ impl Source {
     ///
     /// # Errors
     /// The file is damaged or ambiguous, or all of its rows are invalid.
-    pub fn check(
-        mut self,
-        policy: ConflictPolicy,
-        mut progress: impl FnMut(u64),
-    ) -> Result<Checked> {
-        if let Content::Table(layout) = &mut self.content {
-            layout.detect_backslashes(&self.input, &mut progress)?;
-        }
+    pub fn check(self, policy: ConflictPolicy, mut progress: impl FnMut(u64)) -> Result<Checked> {
         let (mut reader, mut names) = (self.reader(policy)?, Names::default());
         let (mut count, mut valid, mut first_error, mut odd_key) = (0, 0, None, None);
         while let Some(Item { line, record }) = reader.next(&self.key_fields)? {
@@ -221,8 +214,10 @@ impl Source {
         }
         self.input.check_unchanged()?;
         let mut notes = Vec::from_iter((count == 0).then(|| "the file has no rows".to_owned()));
+        if let Reader::Table(table) = &reader {
+            notes.push(table.describe());
+        }
         match &self.content {
-            Content::Table(layout) => notes.push(layout.describe()),
             // An export has each item once, so the last one must not replace the others.
             Content::Json { is_dynamodb: true, key, .. } if replaced.count > 0 => {
                 return Err(ReadError::Invalid(format!(
@@ -233,7 +228,7 @@ impl Source {
             Content::Json { is_dynamodb: true, .. } => {
                 notes.push("reading a DynamoDB export; items are stored as plain JSON".to_owned());
             }
-            Content::Json { .. } | Content::Export(_) => {}
+            Content::Json { .. } | Content::Table(_) | Content::Export(_) => {}
         }
         notes.extend(odd_key);
         let (duplicates, reader) = (replaced.count, Some(self.reader(policy)?));

@@ -11,8 +11,8 @@ use super::output::{Failure, Output};
 
 #[derive(Debug, Args)]
 pub(super) struct EncodingArgs {
-    /// Text encoding of the file, such as windows-1252 or shift-jis. Default: UTF-8 or UTF-16,
-    /// detected.
+    /// Text encoding of the file, such as windows-1252 or shift-jis. A byte order mark overrides
+    /// it. Default: UTF-8.
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
 }

@@ -14,6 +14,10 @@ const MAX_COLUMNS: usize = 100_000;
 const QUOTE_ADVICE: &str =
     "double the quotes inside a quoted field, or pass --no-quotes or --backslashes";
 
+const AMBIGUOUS_BACKSLASH: &str = "a backslash may be an escape; pass --backslashes with `literal` \
+    to keep backslashes as they are, `escaped` if two stand for one, or `escaped-twice` if four do \
+    (cqlsh on Python 3.10 or later)";
+
 pub(super) struct Row {
     /// The line on which it starts.
     pub(super) line: u64,
@@ -39,7 +43,9 @@ pub(super) struct Rows<R> {
     parser: Box<csv_core::Reader>,
     separator: u8,
     has_quotes: bool,
-    backslashes: Backslashes,
+    /// Without a mode, backslashes are literal, but `\\` and `\"` refuse the file.
+    backslashes: Option<Backslashes>,
+    has_lone_backslash: bool,
     line: u64,
     /// The current field as it is written, and without its quoting.
     raw: Vec<u8>,
@@ -47,22 +53,37 @@ pub(super) struct Rows<R> {
 }
 
 impl<R: BufRead> Rows<R> {
-    pub(super) fn new(input: R, separator: u8, has_quotes: bool, backslashes: Backslashes) -> Self {
-        let escape = (backslashes != Backslashes::Literal).then_some(b'\\');
+    pub(super) fn new(
+        input: R,
+        separator: u8,
+        has_quotes: bool,
+        backslashes: Option<Backslashes>,
+    ) -> Self {
+        let escape = backslashes.filter(|it| *it != Backslashes::Literal).map(|_| b'\\');
         let mut builder = ReaderBuilder::new();
         let parser =
             Box::new(builder.delimiter(separator).quoting(has_quotes).escape(escape).build());
-        let (raw, content) = (Vec::new(), Vec::new());
-        Self { input, parser, separator, has_quotes, backslashes, line: 1, raw, content }
+        Self {
+            input,
+            parser,
+            separator,
+            has_quotes,
+            backslashes,
+            has_lone_backslash: false,
+            line: 1,
+            raw: Vec::new(),
+            content: Vec::new(),
+        }
     }
 
-    pub(super) const fn line(&self) -> u64 {
-        self.line
+    /// The given mode, or `Literal` once a backslash has been read without one.
+    pub(super) fn backslashes(&self) -> Option<Backslashes> {
+        self.backslashes.or(self.has_lone_backslash.then_some(Backslashes::Literal))
     }
 
     /// A program that writes escapes adds no padding, so its spaces are data.
     fn has_escapes(&self) -> bool {
-        self.backslashes != Backslashes::Literal
+        self.backslashes.is_some_and(|it| it != Backslashes::Literal)
     }
 
     /// Skips the lines before `line` without parsing them.
@@ -107,7 +128,10 @@ impl<R: BufRead> Rows<R> {
             // The parser recognizes a quote only as the first byte of a field.
             self.skip(b" ")?;
             let line = self.line;
-            let is_last = self.read_field(room)?;
+            let is_last = self.read_field(room);
+            // An escaped quote that was read as a real one can be the cause of an error.
+            self.check_backslashes(line)?;
+            let is_last = is_last?;
             room = room.saturating_sub(self.raw.len());
             let field = match self.has_escapes() {
                 true => self.unescaped(),
@@ -134,6 +158,17 @@ impl<R: BufRead> Rows<R> {
                 return Err(at_line(row.line, format!("more than {MAX_COLUMNS} columns")));
             }
         }
+    }
+
+    fn check_backslashes(&mut self, line: u64) -> Result<()> {
+        if self.backslashes.is_some() || !self.raw.contains(&b'\\') {
+            return Ok(());
+        }
+        if self.raw.windows(2).any(|pair| matches!(pair, [b'\\', b'\\' | b'"'])) {
+            return Err(at_line(line, AMBIGUOUS_BACKSLASH));
+        }
+        self.has_lone_backslash = true;
+        Ok(())
     }
 
     /// Returns whether the field ends its row.
@@ -172,7 +207,7 @@ impl<R: BufRead> Rows<R> {
             None => &self.raw,
         };
         let once = unescape(inner, !self.has_quotes)?;
-        if self.backslashes == Backslashes::EscapedTwice {
+        if self.backslashes == Some(Backslashes::EscapedTwice) {
             unescape(&once, true)
         } else {
             Some(once)

@@ -40,7 +40,7 @@ pub(super) fn is_named(field: &[u8], key: &str) -> bool {
 
 impl Sample {
     fn read(text: &Text, separator: u8, syntax: &TableSyntax, first_line: u64) -> Result<Self> {
-        let backslashes = syntax.backslashes.unwrap_or(Backslashes::Literal);
+        let backslashes = syntax.backslashes.or(Some(Backslashes::Literal));
         let mut reader = Rows::new(&text.head[..], separator, !syntax.no_quotes, backslashes);
         reader.skip_to(first_line)?;
         let mut sample = Self { separator, rows: Vec::new(), error: None };
@@ -176,9 +176,9 @@ impl Layout {
     }
 
     /// Tells the user what was detected.
-    pub(crate) fn describe(&self) -> String {
+    pub(super) fn describe(&self, backslashes: Option<Backslashes>) -> String {
         let separator = quote(&char::from(self.separator).to_string());
-        let backslashes = match self.backslashes {
+        let backslashes = match backslashes {
             None => "",
             Some(Backslashes::Literal) => "; backslashes are kept (see --backslashes)",
             Some(_) => "; backslashes are escapes",

@@ -1,6 +1,5 @@
 //! Reads CSV and TSV. Each row becomes a JSON object of strings, so no value is reinterpreted.
 
-mod dialect;
 mod escapes;
 mod fields;
 mod layout;
@@ -43,7 +42,7 @@ pub struct TableSyntax {
     pub header_line: Option<u64>,
     /// Whether quotes are ordinary characters.
     pub no_quotes: bool,
-    /// What a backslash means.
+    /// What a backslash means. A file with `\\` or `\"` needs it.
     pub backslashes: Option<Backslashes>,
 }
 
@@ -56,11 +55,16 @@ pub(crate) struct TableReader {
 
 impl TableReader {
     pub(crate) fn new(text: Text, layout: Layout) -> Result<Self> {
-        let backslashes = layout.backslashes.unwrap_or(Backslashes::Literal);
-        let mut rows = Rows::new(text.reader, layout.separator, layout.has_quotes, backslashes);
+        let Layout { separator, has_quotes, backslashes, .. } = layout;
+        let mut rows = Rows::new(text.reader, separator, has_quotes, backslashes);
         rows.skip_to(layout.header_line)?;
         rows.next()?;
         Ok(Self { rows, layout, has_numeric_keys: None })
+    }
+
+    /// Tells the user how the rows so far were read.
+    pub(crate) fn describe(&self) -> String {
+        self.layout.describe(self.rows.backslashes())
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<(u64, Parsed)>> {

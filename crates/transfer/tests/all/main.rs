@@ -66,8 +66,6 @@ fn compression_encoding_and_line_ends_do_not_change_the_rows() {
             text.trim_end().into(),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
-            utf16(text, u16::to_le_bytes),
-            utf16(text, u16::to_be_bytes),
             [gzip(first), gzip(second)].concat(),
             zstd::encode_all(&utf16(&marked, u16::to_le_bytes)[..], 1).unwrap(),
         ];
@@ -95,6 +93,20 @@ fn a_legacy_encoding_must_be_named() {
     assert_refused(text, "line 3: the text is not UTF-8");
     let named = input(text, Encoding::for_label(b"windows-1252"));
     assert_eq!(show(check(named, &by_id()).unwrap())[1], r#"2 {"id":"2","city":"Zürich"}"#);
+}
+
+#[test]
+fn utf_16_without_a_byte_order_mark_must_be_named() {
+    for text in ["{\"id\":\"é\"}\n", "id,n\né,1\n", "\nid,n\né,1\n", "Склад\r\nid,n\r\né,1"]
+    {
+        let little = ("utf-16le", utf16(text, u16::to_le_bytes));
+        for (name, bytes) in [little, ("utf-16be", utf16(text, u16::to_be_bytes))] {
+            assert_refused(&bytes, "--encoding, such as utf-16le or utf-16be");
+            let named = input(&bytes, Encoding::for_label(name.as_bytes()));
+            assert_eq!(show(check(named, &by_id()).unwrap()), rows(text));
+        }
+    }
+    assert_eq!(rows("id,n\n1,\0\n"), [r#"1 {"id":"1","n":"\u0000"}"#]);
 }
 
 #[test]

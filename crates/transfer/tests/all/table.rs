@@ -1,6 +1,7 @@
 //! CSV and TSV.
 
 use meridian_transfer::{Backslashes, ReadOptions, TableSyntax};
+use meridian_types::Limits;
 
 use crate::{assert_refused, by_id, check, input, rows, show};
 
@@ -93,43 +94,53 @@ fn a_second_table_is_not_read_with_the_first_header() {
     }
 }
 
-#[test]
-fn escapes_are_detected_anywhere_in_the_file() {
-    let filler = format!("0,{}", "x".repeat(300_000));
-    let text = ["id,t", r"1,D:\\logs", &filler, r#"2,"a \"b\", c""#, r#"3, 5\"\n"#].join("\r\n");
-    let found = rows(text);
-    assert_eq!(found[0], r#"1 {"id":"1","t":"D:\\logs"}"#);
-    assert_eq!(found[2..], [r#"2 {"id":"2","t":"a \"b\", c"}"#, r#"3 {"id":"3","t":" 5\"\n"}"#]);
+fn rows_in(text: &str, mode: Backslashes) -> Vec<String> {
+    rows_with(text, TableSyntax { backslashes: Some(mode), ..TableSyntax::default() })
 }
 
 #[test]
-fn ordinary_backslashes_are_kept() {
+fn an_escape_anywhere_in_the_file_needs_an_option() {
+    let filler = format!("0,{}", "x".repeat(300_000));
+    let text = ["id,t", &filler, r"1,D:\\logs", r#"2,"a \"b\", c""#, r#"3, 5\"\n"#].join("\r\n");
+    assert_refused(&text, "line 3: a backslash may be an escape; pass --backslashes");
+    let found = rows_in(&text, Backslashes::Escaped);
+    assert_eq!(found[1], r#"1 {"id":"1","t":"D:\\logs"}"#);
+    assert_eq!(found[2..], [r#"2 {"id":"2","t":"a \"b\", c"}"#, r#"3 {"id":"3","t":" 5\"\n"}"#]);
+    // Read literally, this quote stays open until the row is too long.
+    let rest = "2,x\n".repeat(Limits::DEFAULT.value_bytes / 4 + 1);
+    assert_refused(format!("id,t\n1,\"a,\\\"\"\n{rest}"), "line 2: a backslash may be an escape");
+}
+
+#[test]
+fn lone_backslashes_are_kept_with_a_note() {
+    let checked = check(input(b"id,t\n1,D:\\temp\\new\\\n", None), &by_id()).unwrap();
+    assert!(checked.notes[0].ends_with("backslashes are kept (see --backslashes)"));
+    assert_eq!(show(checked), [r#"1 {"id":"1","t":"D:\\temp\\new\\"}"#]);
+}
+
+#[test]
+fn backslashes_that_look_like_escapes_are_kept_on_request() {
     for (field, json) in [
-        (r"D:\temp\new", r"D:\\temp\\new"),
         (r"\\host\share", r"\\\\host\\share"),
         (r#""D:\""#, r"D:\\"),
         (r#""[""a\""b""]""#, r#"[\"a\\\"b\"]"#),
         (r#"["a\"b"]"#, r#"[\"a\\\"b\"]"#),
     ] {
-        assert_eq!(
-            rows(format!("id,t\n1,{field}\n2,x\n"))[0],
-            format!(r#"1 {{"id":"1","t":"{json}"}}"#)
-        );
+        let text = format!("id,t\n1,{field}\n2,x\n");
+        assert_refused(&text, "line 2: a backslash may be an escape");
+        let found = rows_in(&text, Backslashes::Literal);
+        assert_eq!(found[0], format!(r#"1 {{"id":"1","t":"{json}"}}"#));
     }
 }
 
 #[test]
-fn ambiguous_backslashes_need_an_option() {
+fn each_mode_removes_its_levels_of_escapes() {
     let text = ["id,t", r"1,a\\\\b\\n\\xa0"].join("\n");
-    assert_refused(&text, "line 2: cannot tell whether backslashes are escapes");
-    assert_refused(format!("{text}\n2,\\\""), "line 2: cannot tell");
-    assert_refused("id,t\n1,\\\"\n2,\\q\n", "line 3: cannot tell");
     for (mode, json) in [
         (Backslashes::Literal, r"a\\\\\\\\b\\\\n\\\\xa0"),
         (Backslashes::Escaped, r"a\\\\b\\n\\xa0"),
         (Backslashes::EscapedTwice, "a\\\\b\\n\u{a0}"),
     ] {
-        let syntax = TableSyntax { backslashes: Some(mode), ..TableSyntax::default() };
-        assert_eq!(rows_with(&text, syntax), [format!(r#"1 {{"id":"1","t":"{json}"}}"#)]);
+        assert_eq!(rows_in(&text, mode), [format!(r#"1 {{"id":"1","t":"{json}"}}"#)]);
     }
 }

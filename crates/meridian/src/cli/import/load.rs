@@ -398,10 +398,9 @@ impl Loader<'_> {
     ) -> Result<Result<(), RequestError>, Failure> {
         match Box::pin(self.session.call(self.string_change(row, expires))).await {
             // Before an upgrade ends, the serial levels take only puts.
-            Err(Failure::Request(
-                RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, .. }
-                | RequestError::Level { .. },
-            )) => Ok(Box::pin(self.batch(vec![row.item()])).await?.into_iter().collect()),
+            Err(Failure::Request(RequestError::Level { .. })) => {
+                Ok(Box::pin(self.batch(vec![row.item()])).await?.into_iter().collect())
+            }
             Err(Failure::Request(error)) if concerns_one_row(&error) => Ok(Err(error)),
             written => written.map(|_| Ok(())),
         }

@@ -78,7 +78,7 @@ pub(super) struct ImportArgs {
     #[arg(long)]
     no_quotes: bool,
     /// What backslashes mean in CSV. cqlsh escapes twice on Python 3.10 or later, and once before.
-    /// Default: detected.
+    /// A file needs it if a backslash precedes another one or a quote.
     #[arg(long, value_enum, value_name = "MODE")]
     backslashes: Option<BackslashMode>,
     #[command(flatten)]
