@@ -28,12 +28,8 @@ fn entry(counter: u64, value: Option<&'static str>) -> Entry {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn row_is(row: &Row, expected: &[&str]) {
-    assert_eq!(hex(&row.to_bytes()), expected.concat());
+    assert_eq!(hex::encode(row.to_bytes()), expected.concat());
     assert_eq!(Row::from_bytes(&row.to_bytes().into()).as_ref(), Ok(row));
 }
 
@@ -53,12 +49,12 @@ fn clocks_contexts_and_sets() {
     clock.insert(other_dot(200));
     // Ranges 200; then 1 to 4, 7, 9 to 10: distance from the lowest possible, length less one.
     let expected = ["01", "02", OTHER, "01", "c70100", ACTOR, "03", "0003", "0100", "0001"];
-    assert_eq!(hex(&clock.to_bytes()), expected.concat());
-    assert_eq!(hex(&clock.to_context().to_bytes()), expected.concat());
-    assert_eq!(hex(&clock.dots().to_bytes()), expected.concat());
+    assert_eq!(hex::encode(clock.to_bytes()), expected.concat());
+    assert_eq!(hex::encode(clock.to_context().to_bytes()), expected.concat());
+    assert_eq!(hex::encode(clock.dots().to_bytes()), expected.concat());
     assert_eq!(VnodeClock::from_bytes(&clock.to_bytes()), Ok(clock.clone()));
     assert_eq!(format!("{:032x}", clock.digest()), "d0652c38708e187f5149f0a88906bb03");
-    assert_eq!(hex(&VnodeClock::default().to_bytes()), "0100");
+    assert_eq!(hex::encode(VnodeClock::default().to_bytes()), "0100");
 }
 
 #[test]
@@ -94,7 +90,10 @@ fn rows_with_write_contexts() {
         row.apply_keeping_context(meridian_crdt::ConflictPolicy::Siblings, delta);
     }
     let plain = Row::new(row.entries().to_vec(), row.context().clone()).to_bytes();
-    row_is(&row, &["03", "02", "00", "00", "01", "0f", "0101", ACTOR, "010000", &hex(&plain)]);
+    row_is(
+        &row,
+        &["03", "02", "00", "00", "01", "0f", "0101", ACTOR, "010000", &hex::encode(&plain)],
+    );
     for prefix in [&[3, 0][..], &[3, 1, 2, 0], &[3, 2, 1, 0, 0, 0], &[3, 1, 0, 2, 1, 0]] {
         assert!(Row::from_bytes(&[prefix, &plain].concat().into()).is_err(), "{prefix:?}");
     }
@@ -104,7 +103,7 @@ fn rows_with_write_contexts() {
 fn deltas() {
     let delta = Delta { entry: entry(2, Some("new")), context: [dot(1)].into_iter().collect() };
     let expected = ["31", "01", ACTOR, "01", "0000", ACTOR, "02", STAMP, "6e6577"];
-    assert_eq!(hex(&delta.to_bytes()), expected.concat());
+    assert_eq!(hex::encode(delta.to_bytes()), expected.concat());
     assert_eq!(Delta::from_bytes(&delta.to_bytes().into()), Ok(delta));
 }
 
@@ -113,17 +112,23 @@ fn prerequisites() {
     let plain = Context::from_iter([dot(1)]);
     let context = plain.clone().after(Some(other_dot(7)));
     let prefix = ["04", OTHER, "07"].concat();
-    assert_eq!(hex(&context.to_bytes()), format!("{prefix}{}", hex(&plain.to_bytes())));
+    assert_eq!(
+        hex::encode(context.to_bytes()),
+        format!("{prefix}{}", hex::encode(plain.to_bytes()))
+    );
     assert_eq!(Context::from_bytes(&context.to_bytes()).as_ref(), Ok(&context));
 
     let (key, scope) = (TokenKey::derive(b"secret"), TokenScope { table: TableId(7), key: b"k" });
     let token = ContextToken::seal(&key, scope, &context).into_bytes();
-    assert!(hex(&token).starts_with(&prefix));
+    assert!(hex::encode(&token).starts_with(&prefix));
     assert_eq!(ContextToken::open(&key, scope, &token).as_ref(), Ok(&context));
     assert!(ContextToken::open(&key, scope, &token[prefix.len() / 2..]).is_err());
 
     let [delta, without] = [context, plain].map(|context| Delta { entry: entry(2, None), context });
-    assert_eq!(hex(&delta.to_bytes()), format!("{prefix}{}", hex(&without.to_bytes())));
+    assert_eq!(
+        hex::encode(delta.to_bytes()),
+        format!("{prefix}{}", hex::encode(without.to_bytes()))
+    );
     assert_eq!(Delta::from_bytes(&delta.to_bytes().into()).as_ref(), Ok(&delta));
     assert_eq!(delta.into_row(), without.into_row());
 }
@@ -136,7 +141,7 @@ fn tokens() {
     let token = ContextToken::seal(&key, scope, &context);
     let signed = ["01", "ac02", "bbea0d63a05165e3", "01", ACTOR, "01", "0000"].concat();
     let code = "6f086ba0c7a230c1a1227df15ef3507a";
-    assert_eq!(hex(token.as_bytes()), [signed.as_str(), code].concat());
+    assert_eq!(hex::encode(token.as_bytes()), [signed.as_str(), code].concat());
     assert_eq!(ContextToken::open(&key, scope, token.as_bytes()), Ok(context));
 }
 
@@ -152,7 +157,7 @@ fn sessions() {
     let oldest = ["03", "03", "02", "01", "01", "0000"].concat();
     let signed = ["01", "02", OTHER, ACTOR, "02", &newest, &oldest, "00"].concat();
     let code = "d177abb81015ecd701f4a67192dbfa07";
-    assert_eq!(hex(token.as_bytes()), [signed.as_str(), code].concat());
+    assert_eq!(hex::encode(token.as_bytes()), [signed.as_str(), code].concat());
     assert_eq!(SessionToken::open(&key, token.as_bytes()), Ok(session));
 }
 
@@ -162,7 +167,7 @@ fn closed_lives() {
     let mut clock = VnodeClock::default();
     clock.insert(other_dot(200));
     clock.close(NodeId(2), Incarnation(0xff));
-    assert_eq!(hex(&clock.to_bytes()), ["02", "01", OTHER, "00"].concat());
+    assert_eq!(hex::encode(clock.to_bytes()), ["02", "01", OTHER, "00"].concat());
     assert_eq!(VnodeClock::from_bytes(&clock.to_bytes()), Ok(clock.clone()));
     let row = Row::new([entry(1, Some("value"))], clock.to_context());
     row_is(&row, &["32", "01", OTHER, "00", ACTOR, "01", STAMP, "76616c7565"]);
@@ -170,7 +175,7 @@ fn closed_lives() {
         (TokenKey::derive(b"golden"), TokenScope { table: TableId(300), key: b"key" });
     let token = ContextToken::seal(&key, scope, &clock.to_context());
     assert_eq!(
-        hex(&token.as_bytes()[..22]),
+        hex::encode(&token.as_bytes()[..22]),
         ["02", "ac02", "bbea0d63a05165e3", "01", OTHER, "00"].concat()
     );
     assert_eq!(ContextToken::open(&key, scope, token.as_bytes()), Ok(clock.to_context()));

@@ -171,9 +171,7 @@ fn replicas_that_lack_each_others_newest_additions_have_a_union() {
     assert_eq!(lacking, [[4], [3]]);
 
     let golden = Replica::after(&writes, &[(0, None), (1, Some(1))]).read().row;
-    let hex = String::from_iter(
-        golden.summary().unwrap().to_bytes().iter().map(|it| format!("{it:02x}")),
-    );
+    let hex = hex::encode(golden.summary().unwrap().to_bytes());
     assert_eq!(
         hex,
         concat!(

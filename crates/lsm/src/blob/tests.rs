@@ -18,10 +18,6 @@ use crate::table::cache::BlockCache;
 
 const DIR: &str = "/b";
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 type Values = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn write(compression: Compression, values: &Values) -> (MemFs, BlobFile, Vec<Reference>) {
@@ -162,14 +158,14 @@ fn golden_bytes() {
     let values = vec![(b"k".to_vec(), b"value".to_vec()), (b"l".to_vec(), vec![7; 4])];
     let (fs, file, references) = write(Compression::None, &values);
     assert_eq!(
-        hex(&read_all(&fs, &path(Path::new(DIR), 9)).unwrap()),
+        hex::encode(read_all(&fs, &path(Path::new(DIR), 9)).unwrap()),
         "\
          4d52444e424c420106feef28000100000005000000050000006b76616c75651629ca4100\
          0100000004000000040000006c07070707"
     );
-    assert_eq!(hex(&references[1].encode()), "091f1604");
+    assert_eq!(hex::encode(references[1].encode()), "091f1604");
     assert_eq!(
-        hex(&file.record.digest),
+        hex::encode(file.record.digest),
         "5107f3a36d8b6faa2bd718679b35df3a4ad8d6b07831b700b8492d1061d860a4"
     );
 }

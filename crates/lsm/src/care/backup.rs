@@ -61,9 +61,9 @@ pub fn backup(
     let manifest = inspect::manifest(fs, checkpoint)?;
     let tables = manifest.trees.iter().flat_map(|tree| &tree.tables);
     let mut known: BTreeMap<&Path, (String, u64)> =
-        tables.map(|table| (&*table.file, (hex(&table.digest), table.bytes))).collect();
+        tables.map(|table| (&*table.file, (hex::encode(table.digest), table.bytes))).collect();
     let blobs = manifest.trees.iter().flat_map(|tree| &tree.blobs);
-    known.extend(blobs.map(|blob| (&*blob.file, (hex(&blob.digest), blob.bytes))));
+    known.extend(blobs.map(|blob| (&*blob.file, (hex::encode(blob.digest), blob.bytes))));
     let mut copied = Copied::default();
     let mut listed = Vec::new();
     for name in fs.list(checkpoint)?.iter().filter(|name| !name.ends_with("LOCK")) {
@@ -191,10 +191,6 @@ fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> Result<(), Error> {
     file.sync_data()?;
     fs.rename(&new, path)?;
     Ok(path.parent().map_or(Ok(()), |dir| fs.sync_dir(dir))?)
-}
-
-fn hex(digest: &[u8; 32]) -> String {
-    blake3::Hash::from_bytes(*digest).to_hex().to_string()
 }
 
 fn encode(files: &[Listed]) -> String {

@@ -293,10 +293,9 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let bytes = losses().encode();
-        let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        assert_eq!(hex(&bytes[..8]), "4d52444e4c535401");
+        assert_eq!(hex::encode(&bytes[..8]), "4d52444e4c535401");
         assert_eq!(
-            hex(record_at(&bytes, 8).unwrap()),
+            hex::encode(record_at(&bytes, 8).unwrap()),
             "0105312e6c6f6720ac02070903726f74\
              0105312e6c6f6720ac02070003726f74\
              0214303030303030303030303030303030322e73737401740161027a00f40304676f6e65"

@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let bytes = example().encode();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         assert_eq!(
             hex,
             "03010105ac022801016102 7a7a07066369746965730c06090a020b63 ac0200020a0b01c801 0203c801ac0201 b90a4d c801"

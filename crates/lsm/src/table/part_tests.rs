@@ -17,7 +17,7 @@ use super::lookup::Lookup;
 use super::metadata::Metadata;
 use super::parts::{Parts, encode_part};
 use super::reader::{Garbage, Table};
-use super::tests::{Entries, hex, write_table, write_table_with};
+use super::tests::{Entries, write_table, write_table_with};
 use crate::error::Error;
 use crate::key::{MAX_SEQNO, ValueKind, pack};
 use crate::options::{Compression, TreeConfig};
@@ -85,7 +85,7 @@ fn golden_bytes() {
     assert_eq!((table.blocks(), table.partitions()), (2, 2));
     let bytes = read_all(&fs, &format::path(Path::new("/t"), 9)).unwrap();
     assert_eq!(
-        hex(&bytes),
+        hex::encode(&bytes),
         "\
          4d52444e535354030001010761760000000001000000000e0000009e1460890600200000\
          0000000000000000000000000000000008000000100100000000000000000000000000c0\

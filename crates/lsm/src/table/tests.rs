@@ -30,10 +30,6 @@ use crate::read::merge_iter::Position;
 
 pub(super) type Entries = BTreeMap<(Vec<u8>, std::cmp::Reverse<u64>), Vec<u8>>;
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 pub(super) fn entries() -> impl Strategy<Value = Entries> {
     let key = proptest::collection::vec(0..3u8, 0..6);
     let value = proptest::collection::vec(any::<u8>(), 0..30);
@@ -273,7 +269,7 @@ fn golden_bytes() {
         file_len: 206,
     };
     assert_eq!(
-        hex(&footer.encode()),
+        hex::encode(footer.encode()),
         "\
          64000000000000001400000032000000000000003200000078000000000000001e000000\
          ce000000000000005906608d4d52444e53535403"
@@ -284,7 +280,7 @@ fn golden_bytes() {
     builder.add(b"apply", pack(4, ValueKind::Merge), b"now");
     builder.add(b"apply", pack(3, ValueKind::Delete), b"");
     assert_eq!(
-        hex(builder.finish()),
+        hex::encode(builder.finish()),
         "000503176170706c6572656404010311796e6f770500000e0000000001000000"
     );
     let fs = MemFs::new();
@@ -294,7 +290,7 @@ fn golden_bytes() {
     let table = write_table(&fs, &config, &entries);
     let bytes = read_all(&fs, &format::path(Path::new("/t"), 9)).unwrap();
     assert_eq!(
-        hex(&bytes),
+        hex::encode(&bytes),
         "\
          4d52444e53535403000101076b760000000001000000000e000000879d3e740602000000\
          080000008000000000000000000000000002000000002000000000000000000000000001\
@@ -304,7 +300,7 @@ fn golden_bytes() {
          760000000000000026000000d400000000000000c3f936da4d52444e53535403"
     );
     assert_eq!(
-        hex(&table.record.digest),
+        hex::encode(table.record.digest),
         "abda525bbfbcd00e56f25f8e05e406779fb3cd0693d64038d18b3bfab852fc4a"
     );
 }

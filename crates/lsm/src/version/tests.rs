@@ -15,10 +15,6 @@ use crate::blob::format::{BlobRecord, BlobShare};
 use crate::error::Error;
 use crate::options::{Blobs, Compaction, Compression, Tiers, TreeConfig};
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn table(id: u64) -> TableRecord {
     TableRecord {
         id,
@@ -68,16 +64,11 @@ fn all_changes() -> Vec<Change> {
     ]
 }
 
-fn unhex(text: &str) -> Vec<u8> {
-    let digits = |at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap();
-    (0..text.len() / 2).map(digits).collect()
-}
-
 #[test]
 fn golden_bytes() {
     let bytes = encode(&all_changes());
     assert_eq!(
-        hex(&bytes),
+        hex::encode(&bytes),
         "\
          0c010174008080802080400a03fdffffff0104808080050a01040900000001ac023c5a0f\
          010355cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0e\
@@ -86,16 +77,17 @@ fn golden_bytes() {
          0702c8010805020201090248"
     );
     assert_eq!(decode(&bytes), Ok(all_changes()));
-    assert_eq!(hex(&record(8, b"x")), "a76d651e010000000800000000000000935f3ca992e36dfb78");
+    assert_eq!(hex::encode(record(8, b"x")), "a76d651e010000000800000000000000935f3ca992e36dfb78");
 }
 
 #[test]
 fn golden_bytes_of_version_2() {
-    let bytes = unhex(
+    let bytes = hex::decode(
         "01010174008080802080400a03fdffffff0104808080050a0a010401ac02abababababab\
          abababababababababababababababababababababababababab0161016d03c801090184\
          07850702e807e907050104020401040601c8010702c8010805020201090248",
-    );
+    )
+    .unwrap();
     let config = TreeConfig { compression: Compression::Zstd(-3), ..TreeConfig::new("t") };
     let changes: Vec<Change> = all_changes()
         .into_iter()
@@ -112,7 +104,7 @@ fn golden_bytes_of_version_2() {
     let tiers =
         Tiers { min_runs: 2, max_runs: 3, low_percent: 4, high_percent: 500, small_bytes: 6 };
     let config = TreeConfig { compaction: Compaction::SizeTiered(tiers), ..TreeConfig::new("t") };
-    let configured = unhex("0b010174008080802080400a010000000002020304f40306");
+    let configured = hex::decode("0b010174008080802080400a010000000002020304f40306").unwrap();
     assert_eq!(decode(&configured), Ok(vec![Change::ConfigureTree(TreeRecord::new(1, &config))]));
 }
 
@@ -120,7 +112,7 @@ fn golden_bytes_of_version_2() {
 fn golden_bytes_of_version_1() {
     let text = ["03010401ac02", &"ab".repeat(32), "0161016d03c8010901"].concat();
     let table = TableRecord { times: TableTimes::default(), blobs: Vec::new(), ..table(4) };
-    assert_eq!(decode(&unhex(&text)), Ok(vec![Change::AddTable { tree: 1, table }]));
+    assert_eq!(decode(&hex::decode(&text).unwrap()), Ok(vec![Change::AddTable { tree: 1, table }]));
     let mut file = b"MRDNMAN\x01".to_vec();
     file.extend_from_slice(&record(8, &encode(&[])));
     assert_eq!(decode_file(Path::new("m"), &file).unwrap().state, State::default());

@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let hex: String = written().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(written());
         assert_eq!(
             hex,
             "4d52444e54524501a76d651e2f0000000800000000000000b2aa0967b5d7fce7\

@@ -15,15 +15,11 @@ use crate::error::Error;
 
 const DIR: &str = "/wal";
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
 fn golden_bytes() {
     let header = SegmentHeader { id: 3, previous_len: 0x1234 };
     assert_eq!(
-        hex(&header.encode()),
+        hex::encode(header.encode()),
         "4d52444e57414c01030000000000000034120000000000000000000033951145"
     );
     assert_eq!(SegmentHeader::decode(&header.encode()), Ok(Some(header)));
@@ -36,7 +32,7 @@ fn golden_bytes() {
         segment: 3,
     };
     assert_eq!(
-        hex(&chunk.encode()),
+        hex::encode(chunk.encode()),
         "\
          a777631e0101000015000000efbeadde2000000000000000200000000000000003000000\
          dbfafcc0"
@@ -45,7 +41,7 @@ fn golden_bytes() {
     let mut batch = Vec::new();
     put_batch(&mut batch, 7, 1, &[3, 1, 1, b'k', 1, b'v']);
     assert_eq!(
-        hex(&batch),
+        hex::encode(&batch),
         "07000000000000000100000006000000030101\
                              6b0176"
     );

@@ -40,11 +40,7 @@ pub(super) fn base64(text: &str) -> Option<Bytes> {
 }
 
 pub(super) fn hex(text: &str) -> Option<Bytes> {
-    let (pairs, []) = text.strip_prefix("0x").unwrap_or(text).as_bytes().as_chunks() else {
-        return None;
-    };
-    let digit = |byte| char::from(byte).to_digit(16);
-    pairs.iter().map(|&[high, low]| u8::try_from(digit(high)? * 16 + digit(low)?).ok()).collect()
+    hex::decode(text.strip_prefix("0x").unwrap_or(text)).ok().map(Into::into)
 }
 
 pub(super) fn inet(text: &str) -> Option<Bytes> {

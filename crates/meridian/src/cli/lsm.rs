@@ -175,7 +175,7 @@ fn wal_item(item: &WalItem) -> (Value, String) {
 }
 
 fn table_json(info: &TableInfo) -> Value {
-    let digest: String = info.digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex::encode(info.digest);
     json!({
         "file": info.file, "tree": info.tree, "level": info.level, "bytes": info.bytes,
         "blake3": digest, "smallest_base64": STANDARD.encode(&info.smallest),

@@ -5,10 +5,6 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn ballot(counter: u64) -> Ballot {
     let proposer = ProposerId { node: NodeId(300), incarnation: Incarnation(7), call: 5 };
     Ballot { epoch: Epoch(2), counter, proposer }
@@ -25,7 +21,7 @@ fn group() -> Group {
 #[track_caller]
 fn golden<T: Encoded + PartialEq + std::fmt::Debug>(thing: &T, expected: &str) {
     let bytes = thing.to_bytes();
-    assert_eq!(hex(&bytes), expected);
+    assert_eq!(hex::encode(&bytes), expected);
     assert_eq!(T::from_bytes(&bytes.into()).as_ref(), Ok(thing));
 }
 

@@ -310,7 +310,7 @@ impl Batches {
 #[cfg(test)]
 mod tests {
     use super::super::batch_records::{HEADS, Head, PIECES};
-    use super::super::kept_batch::tests::{batch, hex};
+    use super::super::kept_batch::tests::batch;
     use super::*;
 
     fn large() -> KeptBatch {
@@ -346,7 +346,7 @@ mod tests {
         log.keep(&large).unwrap();
         let key = large.id.to_bytes();
         let head = metadata.tree(HEADS).unwrap().get(&key).unwrap().unwrap();
-        assert_eq!(hex(&head), include_str!("batch-version-2.hex").trim());
+        assert_eq!(hex::encode(&head), include_str!("batch-version-2.hex").trim());
         for bit in 0..head.len() * 8 {
             let mut flipped = head.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);

@@ -138,14 +138,10 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::logs) fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     #[test]
     fn golden_bytes() {
         assert_eq!(
-            hex(&batch(1, 2).to_bytes()),
+            hex::encode(batch(1, 2).to_bytes()),
             "01ac020204ac02020101ac0207036b6579abababababababababababababababab1411020000000000000003010000000000000005760001ac0207036b6579141102000000000000000302000000000000000576"
         );
     }

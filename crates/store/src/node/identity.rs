@@ -274,27 +274,26 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
         assert_eq!(
-            hex(&record().to_bytes()),
+            hex::encode(record().to_bytes()),
             "010163ac020475732d31027573016\
              10c736c6f742d6d75726d75723308"
         );
         let split = Record { splits: 3, ..record() };
         assert_eq!(
-            hex(&split.to_bytes()),
+            hex::encode(split.to_bytes()),
             "020163ac020475732d31027573016\
              10c736c6f742d6d75726d7572330803"
         );
         assert_eq!(Record::from_bytes(&split.to_bytes()).unwrap(), split);
         let incarnation = Incarnation(0x0102);
         let life = Life { incarnation, life: 0x0304, closed: true, reserved: false, synced: false };
-        assert_eq!(hex(&life.to_bytes()), "010100000000000001020000000000000304");
+        assert_eq!(hex::encode(life.to_bytes()), "010100000000000001020000000000000304");
         let reserved = Life { reserved: true, ..life };
-        assert_eq!(hex(&reserved.to_bytes()), "010300000000000001020000000000000304");
+        assert_eq!(hex::encode(reserved.to_bytes()), "010300000000000001020000000000000304");
         assert_eq!(Life::from_bytes(&reserved.to_bytes()).unwrap(), reserved);
         let synced = Life { synced: true, ..life };
-        assert_eq!(hex(&synced.to_bytes()), "010500000000000001020000000000000304");
+        assert_eq!(hex::encode(synced.to_bytes()), "010500000000000001020000000000000304");
         assert_eq!(Life::from_bytes(&synced.to_bytes()).unwrap(), synced);
         assert_eq!(Life::from_bytes(&life.to_bytes()).unwrap(), life);
         assert_eq!(Record::from_bytes(&record().to_bytes()).unwrap(), record());

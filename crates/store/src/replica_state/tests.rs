@@ -196,9 +196,7 @@ fn example() -> VnodeState {
 
 #[test]
 fn golden_bytes() {
-    let hex = |state: &VnodeState| {
-        state.to_bytes().iter().map(|b| format!("{b:02x}")).collect::<String>()
-    };
+    let hex = |state: &VnodeState| hex::encode(state.to_bytes());
     assert_eq!(hex(&VnodeState::sound()), "0100000000000000000000000000");
     assert_eq!(hex(&example()), "010307000000000000010201ac020101ac02000000000000000302020fac0200");
     assert_eq!(VnodeState::from_bytes(&example().to_bytes()), Ok(example()));

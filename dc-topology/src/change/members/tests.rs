@@ -100,7 +100,7 @@ fn the_format_stays() {
     assert_eq!(read, now);
     let shared = |one, other| Arc::ptr_eq(&read.keyspaces[&one], &read.keyspaces[&other]);
     assert!(shared(KeyspaceId(3), KeyspaceId(9)));
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&bytes);
     let nodes = ["01026e310172e8070000", "aa02046e3330300172e80703683a3100"].concat();
     let layouts: String = now
         .keyspaces
@@ -108,7 +108,7 @@ fn the_format_stays() {
         .take(2)
         .map(|layout| {
             let bytes = layout.to_bytes();
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = hex::encode(&bytes);
             format!("{:02x}{hex}", bytes.len())
         })
         .collect();

@@ -178,7 +178,7 @@ fn the_format_stays() {
     };
     let bytes = now.to_bytes();
     assert_eq!(Transition::from_bytes(&bytes), Ok(now));
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&bytes);
     let (head, nodes, gone) = ("01050302000201", "0301aa0200", "0100");
     let (held, target) = ("02020100010100", "0102000100000102");
     assert_eq!(hex, [head, nodes, gone, held, target].concat());

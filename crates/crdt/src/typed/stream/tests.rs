@@ -15,9 +15,10 @@ fn rows() -> [StreamRow; 5] {
 }
 
 fn lines(rows: &[StreamRow]) -> String {
-    let hex =
-        |bytes: &Bytes| bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat();
-    Vec::from_iter(rows.iter().map(|(at, value)| format!("{} {}\n", hex(at), hex(value)))).concat()
+    Vec::from_iter(
+        rows.iter().map(|(at, value)| format!("{} {}\n", hex::encode(at), hex::encode(value))),
+    )
+    .concat()
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn the_origins_of_copies_marks_and_starts_are_stable() {
 
 #[test]
 fn the_origins_of_incarnations_are_stable() {
-    let (mut header, writer) = (Header::default(), (7, std::num::NonZeroU64::new(8)));
+    let (mut header, writer) = (Header::default(), (7, 8));
     let rows = [5, 6].map(|millis| {
         let entry = header.append_as(writer, Millis(5), StreamId::new(millis, 0), Vec::new());
         [header.to_row(), entry.to_row()]

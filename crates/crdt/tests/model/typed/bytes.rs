@@ -1,7 +1,12 @@
 //! The bytes of typed rows, as `docs/formats/typed-rows.md` shows them.
 
+use meridian_crdt::typed::Cell;
+use meridian_crdt::{Dot, Entry};
+use meridian_types::Hlc;
+
 use super::command::{NOW, run};
 use super::replica::Replica;
+use crate::support::life;
 
 /// Place and value of each row that a command writes, in hex.
 fn written(commands: &[&str]) -> Vec<(String, String)> {
@@ -9,14 +14,13 @@ fn written(commands: &[&str]) -> Vec<(String, String)> {
 }
 
 fn written_by(mut replica: Replica, commands: &[&str]) -> Vec<(String, String)> {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut sent = Vec::new();
     for command in commands {
         sent = run(&mut replica, command, NOW).unwrap();
     }
     let row = |sent: &super::replica::Sent| {
-        let value = sent.delta.entry.value.as_ref().map_or("marker".to_owned(), |it| hex(it));
-        (hex(&sent.subkey), value)
+        let value = sent.delta.entry.value.as_ref().map_or("marker".to_owned(), hex::encode);
+        (hex::encode(&sent.subkey), value)
     };
     sent.iter().map(row).collect()
 }
@@ -56,6 +60,21 @@ fn golden_bytes() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn cells_of_versions_1_and_2_are_read() {
+    for (value, shown) in [
+        ("116869", Some("hi")),
+        ("d1 0000000000000001 ACTOR01 01 ACTOR02 02000000 35", Some("7")),
+        ("e1 0000000000000001 ACTOR01 01 ACTOR02 02000200", None),
+        ("82 01 01 ACTOR03 02000000 d6130a1ef13303fc", Some("2")),
+    ] {
+        let value = value.replace(' ', "").replace("ACTOR", "01b0416fd02161f27e");
+        let (dot, value) = (Dot::new(life(1, 0), 3), Some(hex::decode(value).unwrap().into()));
+        let cell = Cell::of([&Entry { dot, stamp: Hlc(3), expires: None, value }]).unwrap();
+        assert_eq!(cell.value().as_deref(), shown.map(str::as_bytes));
+    }
 }
 
 #[test]

@@ -46,29 +46,25 @@ fn named() -> Intent {
     Intent { context, over_what_is_here: true, dot: Some(dot(300)), ..intent(Some("v"), Some(200)) }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
 fn golden_bytes() {
     assert_eq!(
-        hex(&hint(2, 200).to_bytes()),
+        hex::encode(hint(2, 200).to_bytes()),
         "010101ac0207036b6579c801abababababababababababababababab\
          3101020000000000000102010000\
          020000000000000102020000000000000005\
          76616c7565"
     );
     assert_eq!(
-        hex(&intent(Some("v"), Some(200)).to_bytes()),
+        hex::encode(intent(Some("v"), Some(200)).to_bytes()),
         "020201ac0207036b6579ac02cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0000000000000506c80102010076"
     );
     assert_eq!(
-        hex(&intent(None, None).to_bytes()),
+        hex::encode(intent(None, None).to_bytes()),
         "020101ac0207036b6579ac02cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0000000000000506020100"
     );
     assert_eq!(
-        hex(&named().to_bytes()),
+        hex::encode(named().to_bytes()),
         "020e01ac0207036b6579ac02cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0000000000000506c8011001010200000000000000030200010100020000000000000003ac0276"
     );
 }
@@ -114,10 +110,7 @@ proptest! {
 #[test]
 fn an_intent_from_before_contexts_is_read() {
     let old = "010201ac0207036b6579ac02cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0000000000000506c80176";
-    let old: Vec<u8> = (0..old.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&old[at..at + 2], 16).unwrap())
-        .collect();
+    let old = hex::decode(old).unwrap();
     assert_eq!(Intent::from_bytes(&old.into()), Ok(intent(Some("v"), Some(200))));
 }
 
@@ -382,7 +375,7 @@ fn the_deltas_of_a_transaction_are_stored_and_delivered_as_one_hint() {
     let group = GroupHint { last: hint(4, 200), earlier: Some(earlier) };
     let delta = |counter| format!("310102000000000000010201000002000000000000010{counter}");
     assert_eq!(
-        hex(&group.to_bytes()),
+        hex::encode(group.to_bytes()),
         format!(
             "0201016125{}000000000000000576616c7565\
              010101ac0207036b6579c801abababababababababababababababab{}000000000000000576616c7565",

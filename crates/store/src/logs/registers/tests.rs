@@ -103,9 +103,8 @@ fn golden_records() {
     registers.answer_for_chain("layout/us", |_| Ok((Some(vec![1, 0, 0]), ()))).unwrap();
     registers.change_beginning("layout/us", |_| Ok((Some(vec![1, 0, 0]), ()))).unwrap();
     let mut records = Vec::new();
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let visit = &mut |key: &[u8], value: &[u8]| {
-        records.push((hex(key), hex(value)));
+        records.push((hex::encode(key), hex::encode(value)));
         true
     };
     metadata.tree(REGISTERS_TREE).unwrap().visit(Bound::Unbounded, visit).unwrap();
