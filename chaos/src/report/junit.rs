@@ -2,7 +2,10 @@
 
 use std::io::{self, Write};
 
-use super::{Escaped, application_text, seconds};
+use quick_xml::events::{BytesDecl, BytesText, Event};
+use quick_xml::writer::{ElementWriter, Writer};
+
+use super::{application_text, printable, seconds};
 use crate::check::Judgement;
 use crate::history::History;
 use crate::run::Verdict;
@@ -100,43 +103,58 @@ impl Suite {
         self.cases.iter().filter(|it| it.1 == tag).count()
     }
 
-    fn write(&self, is_alone: bool, out: &mut dyn Write) -> io::Result<()> {
+    fn write(&self, is_alone: bool, out: &mut Writer<impl Write>) -> io::Result<()> {
         // CI servers merge test cases that have the same class and name.
         let suite = match self.seed {
             _ if is_alone => self.scenario.clone(),
             Some(seed) => format!("{}.seed-{seed}", self.scenario),
             None => format!("{}.all-seeds", self.scenario),
         };
-        let (suite, totals, skipped) = (Escaped(&suite), totals(&[self]), self.count(SKIPPED));
-        writeln!(out, r#"  <testsuite name="{suite}" {totals} skipped="{skipped}">"#)?;
-        if let Some(seed) = self.seed {
-            writeln!(
-                out,
-                r#"    <properties><property name="seed" value="{seed}"/></properties>"#
-            )?;
-        }
-        for (name, tag, text) in &self.cases {
-            let name = Escaped(name);
-            write!(out, r#"    <testcase classname="chaos.{suite}" name="{name}"><{tag}"#)?;
-            if *tag != PASSED {
-                write!(out, r#" message="{}""#, Escaped(text.lines().next().unwrap_or_default()))?;
+        let (suite, skipped) = (printable(&suite), self.count(SKIPPED).to_string());
+        let element = out.create_element("testsuite").with_attribute(("name", &*suite));
+        let element = with_totals(element, &[self]).with_attribute(("skipped", &*skipped));
+        element.write_inner_content(|out| {
+            if let Some(seed) = self.seed {
+                out.create_element("properties").write_inner_content(|out| {
+                    let attributes = [("name", "seed"), ("value", &seed.to_string())];
+                    out.create_element("property").with_attributes(attributes).write_empty()?;
+                    Ok(())
+                })?;
             }
-            let text = match *tag == FAILED && !self.replay.is_empty() {
-                true => &format!("{}\n\nreplay: {}", text.trim_end(), self.replay),
-                false => text,
-            };
-            writeln!(out, ">{}</{tag}></testcase>", Escaped(text))?;
-        }
-        writeln!(out, "  </testsuite>")
+            let class = format!("chaos.{suite}");
+            for (name, tag, text) in &self.cases {
+                out.create_element("testcase")
+                    .with_attributes([("classname", &*class), ("name", &printable(name))])
+                    .write_inner_content(|out| self.write_result(tag, text, out))?;
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    fn write_result(&self, tag: &str, text: &str, out: &mut Writer<impl Write>) -> io::Result<()> {
+        let message = printable(text.lines().next().unwrap_or_default());
+        let text = match tag == FAILED && !self.replay.is_empty() {
+            true => &format!("{}\n\nreplay: {}", text.trim_end(), self.replay),
+            false => text,
+        };
+        out.create_element(tag)
+            .with_attributes((tag != PASSED).then_some(("message", &*message)))
+            .write_text_content(BytesText::new(&printable(text)))?;
+        Ok(())
     }
 }
 
-fn totals(suites: &[&Suite]) -> String {
+fn with_totals<'a, W>(element: ElementWriter<'a, W>, suites: &[&Suite]) -> ElementWriter<'a, W> {
     let count = |tag| suites.iter().map(|suite| suite.count(tag)).sum::<usize>();
     let tests: usize = suites.iter().map(|suite| suite.cases.len()).sum();
     let time: f64 = suites.iter().map(|suite| suite.seconds).sum();
-    let (failures, errors) = (count(FAILED), count(INCONCLUSIVE));
-    format!(r#"tests="{tests}" failures="{failures}" errors="{errors}" time="{time:.3}""#)
+    element.with_attributes([
+        ("tests", &*tests.to_string()),
+        ("failures", &count(FAILED).to_string()),
+        ("errors", &count(INCONCLUSIVE).to_string()),
+        ("time", &format!("{time:.3}")),
+    ])
 }
 
 /// Writes the suites as one document, in the order of their seeds.
@@ -146,10 +164,11 @@ fn totals(suites: &[&Suite]) -> String {
 pub fn write_junit(suites: &[Suite], out: &mut dyn Write) -> io::Result<()> {
     let mut suites = Vec::from_iter(suites);
     suites.sort_by_key(|suite| suite.seed);
-    writeln!(out, r#"<?xml version="1.0" encoding="UTF-8"?>"#)?;
-    writeln!(out, r#"<testsuites name="meridian chaos" {}>"#, totals(&suites))?;
-    for suite in &suites {
-        suite.write(suites.len() == 1, out)?;
-    }
-    writeln!(out, "</testsuites>")
+    let mut xml = Writer::new_with_indent(&mut *out, b' ', 2);
+    xml.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;
+    let root = xml.create_element("testsuites").with_attribute(("name", "meridian chaos"));
+    with_totals(root, &suites).write_inner_content(|xml| {
+        suites.iter().try_for_each(|suite| suite.write(suites.len() == 1, xml))
+    })?;
+    writeln!(out)
 }

@@ -8,7 +8,7 @@ mod html;
 mod junit;
 mod traffic;
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 pub use self::findings::application_text;
 pub(crate) use self::findings::findings_text;
@@ -42,21 +42,24 @@ fn seconds(time: Micros) -> f64 {
     time.0 as f64 / 1e6
 }
 
-/// Prints text so that it is safe in HTML and XML content and in quoted attributes.
+/// Prints text so that it is safe in HTML content and in quoted attributes.
 struct Escaped<'a>(&'a str);
 
 impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.chars().try_for_each(|character| match character {
-            '&' => f.write_str("&amp;"),
-            '<' => f.write_str("&lt;"),
-            '>' => f.write_str("&gt;"),
-            '"' => f.write_str("&quot;"),
-            '\'' => f.write_str("&#39;"),
-            '\n' | '\t' => f.write_char(character),
-            // XML forbids these even as character references.
-            '\0'..' ' | '\u{fffe}' | '\u{ffff}' => write!(f, "{}", character.escape_unicode()),
-            _ => f.write_char(character),
-        })
+        f.write_str(&quick_xml::escape::escape(printable(self.0)))
     }
+}
+
+/// Spells out the control characters, which XML forbids even as character references.
+fn printable(text: &str) -> String {
+    let mut printable = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '\n' | '\t' => printable.push(character),
+            '\0'..' ' | '\u{fffe}' | '\u{ffff}' => printable.extend(character.escape_unicode()),
+            _ => printable.push(character),
+        }
+    }
+    printable
 }

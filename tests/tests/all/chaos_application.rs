@@ -546,8 +546,10 @@ fn a_step_that_fails_has_its_own_name_and_its_output_in_the_reports() {
     for file in [read("r"), read("j")] {
         assert!(file.contains("&lt;b&gt;oversold by 7") && file.contains("checked 2"), "{file}");
     }
-    assert!(read("r").contains("--set &#39;storage.sync=os&#39; --verify"));
-    assert!(read("r").contains("--verify &#39;echo checked $((1 + 1))&#39; -- sh -c &#39;echo "));
+    assert!(read("r").contains("--set &apos;storage.sync=os&apos; --verify"));
+    assert!(
+        read("r").contains("--verify &apos;echo checked $((1 + 1))&apos; -- sh -c &apos;echo ")
+    );
 
     let (code, text) = run(&["--setup", failing, "--", "touch", "ran"]);
     assert!(code == 1 && text.contains("failed: application-setup\n"), "{text}");

@@ -159,7 +159,7 @@ fn reports_show_the_proof_and_escape_what_the_history_contains() {
     assert_eq!(code, 1, "{text}");
     let junit = folder.read("j");
     assert!(junit.contains(r#"failures="1" errors="0""#), "{junit}");
-    assert!(junit.contains("&lt;img src=x&gt;&quot;&#39;&amp;"), "{junit}");
+    assert!(junit.contains("&lt;img src=x&gt;&quot;&apos;&amp;"), "{junit}");
     assert!(!junit.contains("<script") && !junit.contains('\u{1}'), "{junit}");
     let edn = folder.read("e");
     let count = |part| edn.matches(part).count();

@@ -91,7 +91,7 @@ fn a_failed_seed_does_not_end_a_series_of_real_runs() {
     // Only the first run can create the directory.
     let text = folder.chaos("run s.toml --seeds 1..3 --junit j.xml -- mkdir once", 1);
     assert_contains(&text, &["2 of 3 seeds failed: --seed 2, --seed 3"]);
-    assert_contains(&folder.junit(), &[r#"name="verdict"><failure message="2 of 3 seeds"#]);
+    assert_contains(&folder.junit(), &["name=\"verdict\">\n      <failure message=\"2 of 3 seeds"]);
     assert_contains(&folder.junit(), &["--seed 3\n\nreplay: "]);
 }
 

@@ -2,14 +2,15 @@
 
 use std::collections::VecDeque;
 
+use httparse::{EMPTY_HEADER, Request, Response, Status};
+
 use super::message::{MAX_HEAD_BYTES, Message};
 use super::{Decoder, MAX_PENDING, Outcome, Pending, Unreadable, rest};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Expecting {
     #[default]
-    StartLine,
-    Header,
+    Head,
     Body(u64),
     ChunkSize,
     Chunk(u64),
@@ -28,7 +29,8 @@ enum Part {
 struct Parser {
     expecting: Expecting,
     line: Vec<u8>,
-    head_bytes: usize,
+    /// The complete lines of the current head.
+    head: Vec<u8>,
     message: Message,
 }
 
@@ -38,7 +40,7 @@ impl Parser {
         loop {
             match self.expecting {
                 Expecting::Body(0) => {
-                    (self.expecting, self.head_bytes) = (Expecting::StartLine, 0);
+                    self.expecting = Expecting::Head;
                     return Ok(Some(Part::End(std::mem::take(&mut self.message))));
                 }
                 Expecting::Chunk(0) => self.expecting = Expecting::ChunkEnd,
@@ -47,7 +49,7 @@ impl Parser {
                 Expecting::Chunk(left) => self.expecting = Expecting::Chunk(self.take(bytes, left)),
                 _ => {
                     let Some(line) = take_line(&mut self.line, bytes)? else { return Ok(None) };
-                    if self.read_line(String::from_utf8_lossy(&line).trim())? {
+                    if self.read_line(&line)? {
                         return Ok(Some(Part::Head));
                     }
                 }
@@ -64,35 +66,30 @@ impl Parser {
     }
 
     /// Returns true at the end of the head.
-    fn read_line(&mut self, line: &str) -> Result<bool, Unreadable> {
-        let headers = &mut self.message.headers;
+    fn read_line(&mut self, line: &[u8]) -> Result<bool, Unreadable> {
+        let ended = [line, b"\r\n"].concat();
         match self.expecting {
-            Expecting::StartLine if line.is_empty() => {}
-            Expecting::StartLine => {
-                match Vec::from_iter(line.splitn(3, ' ').map(str::to_owned)).as_slice() {
-                    [version, status, ..] if version.starts_with("HTTP/") => {
-                        headers.push((":status".to_owned(), status.clone()));
-                    }
-                    [method, path, version] if version.starts_with("HTTP/") => {
-                        headers.push((":method".to_owned(), method.clone()));
-                        headers.push((":path".to_owned(), path.clone()));
-                    }
-                    _ => return Err(Unreadable),
-                }
-                self.expecting = Expecting::Header;
+            Expecting::Head if line.is_empty() && self.head.is_empty() => {}
+            Expecting::Head if self.head.len() + ended.len() > MAX_HEAD_BYTES => {
+                return Err(Unreadable);
             }
-            Expecting::Header if line.is_empty() => return Ok(true),
-            Expecting::Header => {
-                self.head_bytes += line.len();
-                let pair = line.split_once(':').filter(|_| self.head_bytes <= MAX_HEAD_BYTES);
-                let (name, value) = pair.ok_or(Unreadable)?;
-                headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+            Expecting::Head => {
+                let is_first = self.head.is_empty();
+                self.head.extend(ended);
+                // Another protocol may never send an empty line, so the first one is checked too.
+                if is_first || line.is_empty() {
+                    self.message.headers = parse_head(&self.head).ok_or(Unreadable)?;
+                }
+                if line.is_empty() {
+                    self.head.clear();
+                    return Ok(true);
+                }
             }
             Expecting::ChunkSize => {
-                let size = line.split(';').next().unwrap_or_default().trim();
-                self.expecting = match u64::from_str_radix(size, 16).or(Err(Unreadable))? {
-                    0 => Expecting::Trailer,
-                    size => Expecting::Chunk(size),
+                self.expecting = match httparse::parse_chunk_size(&ended) {
+                    Ok(Status::Complete((_, 0))) => Expecting::Trailer,
+                    Ok(Status::Complete((_, size))) => Expecting::Chunk(size),
+                    _ => return Err(Unreadable),
                 };
             }
             Expecting::ChunkEnd => self.expecting = Expecting::ChunkSize,
@@ -112,6 +109,26 @@ impl Parser {
             Expecting::Body(self.message.header("content-length").parse().unwrap_or(otherwise))
         };
     }
+}
+
+/// The parts of the first line, as HTTP/2 names them, and the headers.
+fn parse_head(head: &[u8]) -> Option<Vec<(String, String)>> {
+    let mut slots = vec![EMPTY_HEADER; head.split(|byte| *byte == b'\n').count()];
+    let (first, headers) = if head.starts_with(b"HTTP/") {
+        let mut response = Response::new(&mut slots);
+        response.parse(head).ok()?;
+        (vec![(":status", response.code?.to_string())], response.headers)
+    } else {
+        let mut request = Request::new(&mut slots);
+        request.parse(head).ok()?;
+        let (method, path) = (request.method?.to_owned(), request.path?.to_owned());
+        (vec![(":method", method), (":path", path)], request.headers)
+    };
+    // An incomplete head leaves its slots empty.
+    let headers = headers.iter().take_while(|it| !it.name.is_empty());
+    let headers = headers.map(|it| (it.name, String::from_utf8_lossy(it.value).into()));
+    let all = first.into_iter().chain(headers);
+    Some(all.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect())
 }
 
 /// Moves bytes to `line`, and returns it without its ending once it is complete.
