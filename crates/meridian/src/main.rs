@@ -22,6 +22,7 @@ mod otlp;
 mod permissions;
 mod readiness;
 mod reload;
+#[cfg(target_os = "linux")]
 mod resident;
 mod restart;
 mod secret;
@@ -42,7 +43,7 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 /// assertions.
 const QUICK_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
     Some(
-        "this build is not fully optimised; for production and benchmarks use `cargo build --release --features compiled-merges`",
+        "this build is not fully optimised; for production and benchmarks use `cargo build --release -p meridian --features compiled-merges`",
     )
 } else {
     None

@@ -6,29 +6,27 @@
 
 use std::ops::Range;
 
+use procfs::process::{MMPermissions, MMapPath, MemoryMaps, Process};
+
 /// Locks the executable and its libraries in memory, or with `only_used` each page from its first
 /// use. If the system refuses, they are only read, and the log says so.
 pub(crate) fn keep_program(only_used: bool) {
-    let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
-    let refused = mapped_code(&maps).filter_map(|pages| keep(&pages, only_used).err()).last();
+    let Ok(maps) = Process::myself().and_then(|it| it.maps()) else { return };
+    let refused = mapped_code(maps).filter_map(|pages| keep(&pages, only_used).err()).last();
     if let Some(error) = refused {
         tracing::info!(%error, "cannot lock the executable in memory; raise the limit to 128 MB (`ulimit -l`, LimitMEMLOCK)");
     }
 }
 
-/// The ranges of addresses of files that are mapped and never written to, of a text as `/proc/PID/maps` has it.
-fn mapped_code(maps: &str) -> impl Iterator<Item = Range<usize>> {
-    maps.lines().filter_map(|line| {
-        let mut fields = line.split_ascii_whitespace();
-        let (range, rights) = (fields.next()?, fields.next()?);
-        let is_file = fields.nth(3)?.starts_with('/');
-        let (start, end) = range.split_once('-')?;
-        let address = |text| usize::from_str_radix(text, 16).ok();
-        (is_file && rights.starts_with("r-")).then_some(address(start)?..address(end)?)
+/// The address ranges of the files that are mapped read-only.
+fn mapped_code(maps: MemoryMaps) -> impl Iterator<Item = Range<usize>> {
+    maps.into_iter().filter_map(|map| {
+        let access = map.perms & (MMPermissions::READ | MMPermissions::WRITE);
+        let is_code = access == MMPermissions::READ && matches!(map.pathname, MMapPath::Path(_));
+        is_code.then_some(map.address.0.try_into().ok()?..map.address.1.try_into().ok()?)
     })
 }
 
-#[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the calls take an address")]
 fn keep(pages: &Range<usize>, only_used: bool) -> rustix::io::Result<()> {
     use rustix::mm::{Advice, MlockFlags, madvise, mlock_with};
@@ -45,13 +43,10 @@ fn keep(pages: &Range<usize>, only_used: bool) -> rustix::io::Result<()> {
     }
 }
 
-#[cfg(not(target_os = "linux"))]
-fn keep(_pages: &Range<usize>, _only_used: bool) -> rustix::io::Result<()> {
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+
     use super::*;
 
     #[test]
@@ -60,19 +55,19 @@ mod tests {
 5651d6000000-5651d6200000 r--p 00000000 fe:00 1234   /usr/bin/meridian
 5651d6200000-5651d7000000 r-xp 00200000 fe:00 1234   /usr/bin/meridian
 5651d7000000-5651d7100000 rw-p 01000000 fe:00 1234   /usr/bin/meridian
-5651d8000000-5651d8100000 r--p 00000000 00:00 0
+5651d8000000-5651d8100000 r--p 00000000 00:00 0 \n\
 7f0000000000-7f0000001000 ---p 00000000 fe:00 99     /usr/lib/libm.so
 7ffd00000000-7ffd00001000 r-xp 00000000 00:00 0      [vdso]
 ";
+        let maps = MemoryMaps::from_read(maps.as_bytes()).unwrap();
         let found: Vec<_> = mapped_code(maps).collect();
         assert_eq!(found, [0x5651_d600_0000..0x5651_d620_0000, 0x5651_d620_0000..0x5651_d700_0000]);
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_program_finds_itself() {
-        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
-        let itself = (mapped_code as fn(&'static str) -> _ as *const ()).addr();
-        assert!(mapped_code(&maps).any(|pages| pages.contains(&itself)));
+        let maps = Process::myself().unwrap().maps().unwrap();
+        let itself = (keep_program as fn(bool) as *const ()).addr();
+        assert!(mapped_code(maps).any(|pages| pages.contains(&itself)));
     }
 }

@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-/// The unit of CPU times in `/proc`, which is fixed on the supported architectures.
-const TICKS_PER_SECOND: f64 = 100.0;
+use procfs_core::FromRead;
+use procfs_core::process::{Io, LimitValue, Limits, Stat, StatM};
+use rustix::param::{clock_ticks_per_second, page_size};
 
 /// The error number of "too many open files".
 const EMFILE: i32 = 24;
@@ -51,22 +52,27 @@ impl SystemSample {
             }
             listed => listed.ok().map(|descriptors| descriptors.count() as u64),
         };
-        let own = |name| text(root.join("proc/self").join(name));
-        let (status, io) = (own("status"), own("io"));
-        let (netstat, snmp6) = (own("net/netstat"), own("net/snmp6"));
+        let (stat, sizes) = (own::<Stat>(root, "stat"), own::<StatM>(root, "statm"));
+        let (io, limits) = (own::<Io>(root, "io"), own::<Limits>(root, "limits"));
+        // `procfs` has no parser for `netstat`.
+        let [netstat, snmp6] =
+            ["netstat", "snmp6"].map(|name| text(root.join("proc/self/net").join(name)));
         let traffic = |v4, v6| Some(ip_counter(&netstat, v4)? + field(&snmp6, v6).unwrap_or(0));
         let cores = std::thread::available_parallelism().ok().map(|cores| cores.get() as f64);
         let memory = memory(root);
         Self {
-            cpu_seconds: cpu_seconds(&own("stat")),
+            cpu_seconds: stat.as_ref().map(cpu_seconds),
             cpu_cores: cpu_quotas(root).chain(cores).reduce(f64::min),
-            resident_bytes: kib(&status, "VmRSS:"),
-            virtual_bytes: kib(&status, "VmSize:"),
-            threads: field(&status, "Threads:"),
+            resident_bytes: sizes.map(|it| bytes_of(it.resident)),
+            virtual_bytes: sizes.map(|it| bytes_of(it.size)),
+            threads: stat.and_then(|it| it.num_threads.try_into().ok()),
             open_files,
-            open_files_limit: field(&own("limits"), "Max open files"),
-            disk_read_bytes: field(&io, "read_bytes:"),
-            disk_written_bytes: field(&io, "write_bytes:"),
+            open_files_limit: limits.and_then(|it| match it.max_open_files.soft_limit {
+                LimitValue::Value(limit) => Some(limit),
+                LimitValue::Unlimited => None,
+            }),
+            disk_read_bytes: io.map(|it| it.read_bytes),
+            disk_written_bytes: io.map(|it| it.write_bytes),
             network_received_bytes: traffic("InOctets", "Ip6InOctets"),
             network_sent_bytes: traffic("OutOctets", "Ip6OutOctets"),
             memory_used_bytes: memory.and_then(|(_, used)| used),
@@ -83,6 +89,7 @@ pub fn memory_limit(root: &Path) -> Option<u64> {
 
 /// The lowest memory limit, and the use that counts towards it.
 fn memory(root: &Path) -> Option<(u64, Option<u64>)> {
+    // `procfs` refuses a `meminfo` that lacks any of the usual lines, as those of sandboxes do.
     let info = text(root.join("proc/meminfo"));
     let machine = kib(&info, "MemTotal:")
         .map(|all| (all, kib(&info, "MemAvailable:").map(|free| all.saturating_sub(free))));
@@ -138,11 +145,8 @@ fn cgroups(root: &Path, controller: &str) -> Vec<PathBuf> {
     text(root.join("proc/self/cgroup")).lines().filter_map(directories).flatten().collect()
 }
 
-fn cpu_seconds(stat: &str) -> Option<f64> {
-    // The program's name can contain spaces and parentheses. `utime` and `stime` are the 12th and
-    // 13th fields after it.
-    let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(str::parse::<u64>);
-    Some((times.next()?.ok()? + times.next()?.ok()?) as f64 / TICKS_PER_SECOND)
+fn cpu_seconds(stat: &Stat) -> f64 {
+    (stat.utime + stat.stime) as f64 / clock_ticks_per_second() as f64
 }
 
 /// A value of `netstat`, which has a line of names above each line of values.
@@ -155,7 +159,15 @@ fn ip_counter(netstat: &str, name: &str) -> Option<u64> {
 /// The resident memory of this process, if the system reports it.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
-    kib(&text("/proc/self/status".into()), "VmRSS:")
+    own::<StatM>(Path::new("/"), "statm").map(|it| bytes_of(it.resident))
+}
+
+fn own<T: FromRead>(root: &Path, name: &str) -> Option<T> {
+    T::from_file(root.join("proc/self").join(name)).ok()
+}
+
+fn bytes_of(pages: u64) -> u64 {
+    pages * page_size() as u64
 }
 
 fn text(path: PathBuf) -> String {
@@ -220,15 +232,27 @@ mod tests {
 
     #[test]
     fn counters_are_parsed_and_damaged_files_give_nothing() {
+        let stat = format!("7 (a) b) S 1 7 7 0 -1 0 9 0 0 0 120 30 5 5 20 0 4{}", " 0".repeat(17));
         let sample = read(&[
-            ("proc/self/stat", "7 (a) b) S 1 7 7 0 -1 0 9 0 0 0 120 30 5 5 20 0"),
+            ("proc/self/stat", &stat),
+            ("proc/self/statm", "9 2 1 1 0 5 0\n"),
             ("proc/self/net/netstat", "IpExt: InOctets OutOctets\nIpExt: 10 20\n"),
             ("proc/self/net/snmp6", "Ip6InOctets \t 1\n"),
-            ("proc/self/limits", "Max open files   1024   4096   files\n"),
             ("proc/self/io", "read_bytes: many\nwrite_bytes:"),
         ]);
-        assert_eq!((sample.cpu_seconds, sample.open_files_limit), (Some(1.5), Some(1_024)));
+        assert_eq!((sample.cpu_seconds, sample.threads), (Some(1.5), Some(4)));
+        let page = page_size() as u64;
+        assert_eq!(sample.resident_bytes.zip(sample.virtual_bytes), Some((2 * page, 9 * page)));
         assert_eq!(sample.network_received_bytes.zip(sample.network_sent_bytes), Some((11, 20)));
         assert_eq!(sample.disk_read_bytes.or(sample.disk_written_bytes), None);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_files_of_this_process_are_understood() {
+        let sample = SystemSample::read(Path::new("/"), &SystemSample::default());
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+        assert_eq!(sample.open_files_limit, limit.current);
+        assert!(sample.threads > Some(0) && resident_bytes() > Some(0), "{sample:?}");
     }
 }

@@ -2,8 +2,12 @@
 
 use std::net::SocketAddr;
 
+use anyhow::Context;
 use bytes::{Buf, Bytes, BytesMut};
 use meridian_tls::Stream;
+use redis_protocol::resp2::decode::decode_range;
+use redis_protocol::resp2::encode::extend_encode_borrowed;
+use redis_protocol::resp2::types::{BorrowedFrame, RangeFrame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -12,11 +16,8 @@ use super::door::{Result as OpResult, Target, unreachable};
 use super::keys::{KEY_BYTES, Op, name};
 use crate::cli::output::Failure;
 
-/// Most bytes of a line of a reply: a longer one is no reply.
-const MAX_LINE: usize = 64 << 10;
-
-/// Most bytes of a value in a reply.
-const MAX_BULK: usize = 64 << 20;
+/// The size of the longest reply.
+const MAX_REPLY: usize = 65 << 20;
 
 pub(super) struct Connection {
     stream: Stream<TcpStream>,
@@ -58,7 +59,7 @@ impl Connection {
     }
 
     async fn must(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
-        put_command(&mut self.out, words);
+        put_command(&mut self.out, words)?;
         self.flush().await?;
         match self.reply().await? {
             Reply::Fine => Ok(()),
@@ -77,9 +78,9 @@ impl Connection {
         self.out.reserve(ops.len() * (KEY_BYTES + self.value.len() + 48));
         for op in ops {
             match op {
-                Op::Get(key) => put_command(&mut self.out, &[b"GET", name(*key).as_bytes()]),
+                Op::Get(key) => put_command(&mut self.out, &[b"GET", name(*key).as_bytes()])?,
                 Op::Put(key) => {
-                    put_command(&mut self.out, &[b"SET", name(*key).as_bytes(), &self.value]);
+                    put_command(&mut self.out, &[b"SET", name(*key).as_bytes(), &self.value])?;
                 }
             }
         }
@@ -124,56 +125,32 @@ fn first_word(text: &str) -> String {
     text.split_whitespace().next().unwrap_or("error").to_owned()
 }
 
-fn put_command(out: &mut BytesMut, words: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
+fn put_command(out: &mut BytesMut, words: &[&[u8]]) -> anyhow::Result<()> {
+    let words = Vec::from_iter(words.iter().copied().map(BorrowedFrame::BulkString));
+    let encoded = extend_encode_borrowed(out, &BorrowedFrame::Array(&words), false);
+    encoded.map(drop).context("cannot encode a RESP command")
 }
 
-/// The next reply, if it is there whole. A benchmark asks for lines and bulks only.
+/// The next reply, if all of it has arrived.
 fn take_reply(read: &mut BytesMut) -> Result<Option<Reply>, String> {
-    let Some(end) = read.windows(2).take(MAX_LINE).position(|two| two == b"\r\n") else {
-        return match read.len() {
-            too_long if too_long > MAX_LINE => Err("unterminated RESP reply".to_owned()),
-            _ => Ok(None),
-        };
-    };
-    let line = read.get(..end).unwrap_or_default();
-    let Some((kind, rest)) = line.split_first() else {
-        return Err("empty RESP reply".to_owned());
-    };
-    match kind {
-        b'+' | b':' | b'_' => {
-            read.advance(end + 2);
-            Ok(Some(Reply::Fine))
-        }
-        b'-' => {
-            let why = String::from_utf8_lossy(rest).into_owned();
-            read.advance(end + 2);
-            Ok(Some(Reply::Error(why)))
-        }
-        b'$' => take_bulk(read, end),
-        other => Err(format!("unexpected RESP type byte {:?}", char::from(*other))),
+    // No command of a benchmark returns an array, and the parser does not limit their nesting.
+    if read.starts_with(b"*") {
+        return Err("unexpected RESP array".to_owned());
     }
-}
-
-fn take_bulk(read: &mut BytesMut, end: usize) -> Result<Option<Reply>, String> {
-    let length = read.get(1..end).and_then(|digits| std::str::from_utf8(digits).ok());
-    let length = length.and_then(|digits| digits.parse::<i64>().ok());
-    let whole = match length.map(usize::try_from) {
-        None => return Err("invalid bulk string length".to_owned()),
-        Some(Err(_negative)) => end + 2,
-        Some(Ok(length)) if length > MAX_BULK => return Err("bulk string too long".to_owned()),
-        Some(Ok(length)) => end + 2 + length + 2,
+    let (frame, length) = match decode_range(read) {
+        Ok(Some(decoded)) => decoded,
+        Ok(None) if read.len() <= MAX_REPLY => return Ok(None),
+        Ok(None) => return Err("the RESP reply is too long".to_owned()),
+        Err(error) => return Err(format!("invalid RESP reply: {error}")),
     };
-    if read.len() < whole {
-        return Ok(None);
-    }
-    read.advance(whole);
-    Ok(Some(Reply::Fine))
+    let reply = match frame {
+        RangeFrame::Error((start, end)) => {
+            Reply::Error(String::from_utf8_lossy(&read[start..end]).into_owned())
+        }
+        _ => Reply::Fine,
+    };
+    read.advance(length);
+    Ok(Some(reply))
 }
 
 #[cfg(test)]
@@ -185,7 +162,7 @@ mod tests {
     #[test]
     fn commands_are_arrays_of_bulks() {
         let mut out = BytesMut::new();
-        put_command(&mut out, &[b"GET", b"k\r\n"]);
+        put_command(&mut out, &[b"GET", b"k\r\n"]).unwrap();
         assert_eq!(&out[..], b"*2\r\n$3\r\nGET\r\n$3\r\nk\r\n\r\n");
     }
 

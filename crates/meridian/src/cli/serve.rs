@@ -67,6 +67,7 @@ pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
     if is_small {
         crate::allocator::use_small_pages();
     }
+    #[cfg(target_os = "linux")]
     crate::resident::keep_program(is_small);
     if args.stop_with_input {
         std::thread::Builder::new().name("parent".into()).spawn(stop_with_input)?;

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use chrono::{DateTime, SecondsFormat};
 use meridian_service::ReadValue;
 use meridian_types::Millis;
 use serde_json::{Map, Value, json};
@@ -66,28 +67,12 @@ pub(crate) fn parse_context(text: &str) -> Result<Option<Bytes>, Failure> {
     Ok(Some(Bytes::from(bytes)))
 }
 
-/// `2026-11-22T21:00:00.123Z`.
+/// `2026-11-22T21:00:00.123Z`, or the number for a time beyond the calendar's last year.
 pub(crate) fn time(millis: Millis) -> String {
-    let (seconds, milli) = (millis.0 / 1_000, millis.0 % 1_000);
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = date(days);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
-}
-
-/// Days since 1970-01-01 in the Gregorian calendar (Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms", `civil_from_days`).
-fn date(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    (year, month, day)
+    match i64::try_from(millis.0).ok().and_then(DateTime::from_timestamp_millis) {
+        Some(time) => time.to_rfc3339_opts(SecondsFormat::Millis, true),
+        None => format!("{} ms after 1970", millis.0),
+    }
 }
 
 /// A number with a noun whose plural ends in s.
@@ -111,6 +96,7 @@ mod tests {
         ] {
             assert_eq!(time(Millis(seconds * 1_000)), expected);
         }
+        assert_eq!(time(Millis(u64::MAX)), "18446744073709551615 ms after 1970");
     }
 
     #[test]

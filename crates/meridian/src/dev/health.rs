@@ -3,8 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1::handshake;
+use hyper::{Request, header};
+use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use crate::cli::credentials::Credentials;
@@ -13,14 +18,14 @@ use crate::cli::credentials::Credentials;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Most bytes of an answer that are read.
-const MAX_ANSWER: u64 = 4 << 20;
+const MAX_ANSWER: usize = 4 << 20;
 
 /// What a health page said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Health {
     /// The HTTP status.
     status: u16,
-    body: String,
+    body: Bytes,
 }
 
 impl Health {
@@ -31,7 +36,7 @@ impl Health {
 
     /// What is wrong, as the page says; nothing where all is well or nothing is said.
     pub(super) fn complaint(&self) -> Option<String> {
-        let page: Value = serde_json::from_str(&self.body).ok()?;
+        let page: Value = serde_json::from_slice(&self.body).ok()?;
         // The status of a refusal, such as 401, is a number and says nothing about the node.
         if page.get("status")?.as_str()? == "ok" {
             return None;
@@ -46,7 +51,7 @@ impl Health {
     /// Whether some of what is wrong may pass by itself. A full disk, a dead cache server or an
     /// expiring certificate does not.
     pub(super) fn may_pass(&self) -> bool {
-        let page: Value = serde_json::from_str(&self.body).unwrap_or_default();
+        let page: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let mut checks = page.as_object().into_iter().flatten();
         checks.any(|(check, said)| {
             !["capacity", "performance"].contains(&check.as_str())
@@ -66,48 +71,64 @@ pub(super) async fn ask(
 }
 
 async fn get(address: SocketAddr, page: &str, credentials: &Credentials) -> Option<Health> {
-    let mut stream = credentials.connect(&address.to_string()).await.ok()?;
-    let auth = credentials.security().authorization().ok()?;
-    let auth = auth.map(|auth| format!("Authorization: {auth}\r\n")).unwrap_or_default();
-    let request =
-        format!("GET {page} HTTP/1.1\r\nHost: {address}\r\n{auth}Connection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    stream.take(MAX_ANSWER).read_to_end(&mut answer).await.ok()?;
-    parse(&String::from_utf8_lossy(&answer))
+    let stream = credentials.connect(&address.to_string()).await.ok()?;
+    let mut request = Request::get(page).header(header::HOST, address.to_string());
+    if let Some(authorization) = credentials.security().authorization().ok()? {
+        request = request.header(header::AUTHORIZATION, authorization);
+    }
+    exchange(stream, request.body(Empty::new()).ok()?).await
 }
 
-fn parse(answer: &str) -> Option<Health> {
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;
-    Some(Health { status, body: body.to_owned() })
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Empty<Bytes>>,
+) -> Option<Health> {
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
+    // It ends when the sender and the response are dropped.
+    tokio::spawn(connection);
+    let response = sender.send_request(request).await.ok()?;
+    let status = response.status().as_u16();
+    let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await.ok()?;
+    Some(Health { status, body: body.to_bytes() })
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
 
-    #[test]
-    fn a_degraded_node_lives_and_says_why() {
+    /// Asks a server that sends `answer` and closes the connection.
+    async fn answered(answer: &str) -> Option<Health> {
+        let (client, mut server) = tokio::io::duplex(4_096);
+        let serve = async move {
+            server.read_u8().await.unwrap();
+            server.write_all(answer.as_bytes()).await.unwrap();
+        };
+        tokio::join!(exchange(client, Request::new(Empty::new())), serve).0
+    }
+
+    #[tokio::test]
+    async fn a_degraded_node_lives_and_says_why() {
         let page = r#"{"status":"degraded","node":{"status":"ok","reason":""},
             "cluster":{"status":"degraded","reason":"3 of 8 nodes cannot be reached"}}"#;
-        let health = parse(&format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{page}")).unwrap();
+        let health = answered(&format!("HTTP/1.1 200 OK\r\n\r\n{page}")).await.unwrap();
         assert!(health.lives());
         assert_eq!(health.complaint().unwrap(), "cluster: 3 of 8 nodes cannot be reached");
         assert!(health.may_pass());
         let full = r#"{"status":"degraded","node":{"status":"ok","reason":""},
             "capacity":{"status":"degraded","reason":"make room"}}"#;
-        let full = parse(&format!("HTTP/1.1 200 OK\r\n\r\n{full}")).unwrap();
+        let full = answered(&format!("HTTP/1.1 200 OK\r\n\r\n{full}")).await.unwrap();
         assert!(full.complaint().is_some() && !full.may_pass());
-        let well = parse("HTTP/1.1 200 OK\r\n\r\n{\"status\":\"ok\"}").unwrap();
+        let well = answered("HTTP/1.1 200 OK\r\n\r\n{\"status\":\"ok\"}").await.unwrap();
         assert!(well.lives() && well.complaint().is_none());
     }
 
-    #[test]
-    fn what_is_no_answer_is_none() {
-        assert!(!parse("HTTP/1.1 503 Service Unavailable\r\n\r\nno").unwrap().lives());
-        assert!(parse("HTTP/1.1 401 Unauthorized\r\n\r\n").unwrap().lives());
-        assert_eq!(parse("SSH-2.0"), None);
-        assert_eq!(parse("HTTP/1.1 20\r\n\r\n"), None);
+    #[tokio::test]
+    async fn what_is_no_answer_is_none() {
+        assert!(!answered("HTTP/1.1 503 Service Unavailable\r\n\r\nno").await.unwrap().lives());
+        assert!(answered("HTTP/1.1 401 Unauthorized\r\n\r\n").await.unwrap().lives());
+        assert_eq!(answered("SSH-2.0").await, None);
+        assert_eq!(answered("HTTP/1.1 20\r\n\r\n").await, None);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
@@ -158,35 +157,24 @@ fn free(
     Ok(chosen)
 }
 
-/// The process that listens at a port, where the system tells: Linux shows sockets in /proc.
+/// The process that listens on a port, if it is visible to this one.
+#[cfg(target_os = "linux")]
 fn holder(port: u16) -> Option<String> {
-    let inode = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|path| {
-        let sockets = fs::read_to_string(path).ok()?;
-        sockets.lines().skip(1).find_map(|line| listening_inode(line, port))
-    })?;
-    let socket = format!("socket:[{inode}]");
-    for process in fs::read_dir("/proc").ok()?.flatten() {
-        let pid = process.file_name();
-        if !pid.to_string_lossy().bytes().all(|byte| byte.is_ascii_digit()) {
-            continue;
-        }
-        let Ok(files) = fs::read_dir(process.path().join("fd")) else { continue };
-        let mut targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
-        if targets.any(|target| target.to_string_lossy() == socket) {
-            let command = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-            return Some(format!("{} (pid {})", command.trim(), pid.to_string_lossy()));
-        }
-    }
-    None
+    use procfs::net::{TcpState, tcp, tcp6};
+    use procfs::process::{FDTarget, all_processes};
+
+    let mut sockets = [tcp(), tcp6()].into_iter().flatten().flatten();
+    let socket = sockets.find(|it| it.state == TcpState::Listen && it.local_address.port() == port);
+    let target = FDTarget::Socket(socket?.inode);
+    let mut processes = all_processes().ok()?.flatten();
+    let process = processes
+        .find(|it| it.fd().into_iter().flatten().flatten().any(|fd| fd.target == target))?;
+    Some(format!("{} (pid {})", process.stat().ok()?.comm, process.pid))
 }
 
-/// Columns of /proc/net/tcp: number, local address, remote address, state, ..., inode (the tenth).
-fn listening_inode(line: &str, port: u16) -> Option<String> {
-    let columns: Vec<&str> = line.split_whitespace().collect();
-    let (_, hex) = columns.get(1)?.rsplit_once(':')?;
-    let is_listening = *columns.get(3)? == "0A";
-    let is_port = u16::from_str_radix(hex, 16).ok()? == port;
-    (is_listening && is_port).then(|| columns.get(9).map(ToString::to_string))?
+#[cfg(not(target_os = "linux"))]
+fn holder(_port: u16) -> Option<String> {
+    None
 }
 
 #[cfg(test)]
