@@ -43,6 +43,7 @@ fn validate(document: &Value, schema: &Value, value: &Value, is_condition: bool)
                 true
             }
             "type" => list().iter().any(|name| has_type(value, name)),
+            "const" => value == argument,
             "enum" => list().contains(value),
             "minimum" => value.as_f64().is_none_or(|number| Some(number) >= argument.as_f64()),
             "maximum" => value.as_f64() <= argument.as_f64(),
