@@ -35,8 +35,8 @@
 //!
 //! A subsystem consists of components. A component is a struct with its own state and a handle
 //! to each component that it calls, and `node::wiring` builds them all.
-//! Calls go upwards only through three traits, `net::Exchange`,
-//! `paxos::ChangeObserver` and `read::SiblingObserver`, and through the control plane's queue.
+//! Calls go upwards only through four traits, `net::Exchange`, `paxos::ChangeObserver`,
+//! `read::SiblingObserver` and `write::TableCreator`, and through the control plane's queue.
 //!
 //! Locks: a waiting request's own lock is the only one held while its actions run, and nothing
 //! called under it takes another request's lock, except that a proposal steps its puts.

@@ -283,9 +283,6 @@ impl ErrorCode {
     ];
 }
 
-/// The end of the message of [`RequestError::not_upgraded`].
-const NOT_UPGRADED: &str = " must be upgraded to run transactions";
-
 /// The end of the message of [`RequestError::merge_timed_out`].
 const MERGE_TIMED_OUT: &str =
     " did not finish within the request's timeout; retry, or use a longer timeout";
@@ -303,10 +300,6 @@ const CURSOR_EXPIRED: &str = "cursor expired";
 const PARTIAL_CONTEXT: &str = "partial context";
 
 impl RequestError {
-    /// The `what` of a request that is refused only because of nodes or data of an older release.
-    #[doc(hidden)]
-    pub const BEFORE_UPGRADE: &str = "unfinished upgrade";
-
     /// The refusal of a request that the client may not make. Its code is [`ErrorCode::FORBIDDEN`].
     #[must_use]
     pub fn forbidden(why: String) -> Self {
@@ -337,18 +330,6 @@ impl RequestError {
             key.escape_ascii()
         );
         Self::InvalidArgument { what: PARTIAL_CONTEXT, why }
-    }
-
-    /// The refusal of a transaction whose replica still runs the first release. It has no effect.
-    #[must_use]
-    pub fn not_upgraded(level: ConsistencyLevel, node: &dyn fmt::Display) -> Self {
-        Self::Failed { level, acks: Vec::new(), why: format!("{node}{NOT_UPGRADED}"), write: false }
-    }
-
-    /// Whether this is [`Self::not_upgraded`]. The replica still serves single requests.
-    #[must_use]
-    pub fn is_not_upgraded(&self) -> bool {
-        matches!(self, Self::Failed { why, write: false, .. } if why.ends_with(NOT_UPGRADED))
     }
 
     /// The end of a request that waited for a merge until its deadline. It has no effect, and the code

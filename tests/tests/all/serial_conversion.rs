@@ -1,53 +1,107 @@
-//! `table alter --convert-serial` on the data that the first release wrote.
+//! The separate serial values of the first release convert by themselves, also beside 0.1.3.
 
-use std::process::Command;
-
-use anyhow::{Result, ensure};
-use meridian_tests::release::{rest, values};
-use meridian_tests::{Node, binary};
-use serde_json::{Value, json};
+use anyhow::{Context, Result};
+use meridian_tests::release::{Servers, rest, values};
+use meridian_tests::sockets::http;
+use meridian_tests::{Node, binary, eventually, older_binary, skip};
 
 use crate::release_data::unpack;
 
-/// Returns whether the conversion succeeded, and its report.
-fn convert(node: &Node, table: &str, options: &[&str]) -> Result<(bool, Value)> {
-    let mut command = Command::new(binary()?);
-    command.args(["table", "alter", table, "--convert-serial", "--json", "--address", &node.grpc]);
-    let output = command.args(options).env("MERIDIAN_TIMEOUT", "1m").output()?;
-    let report = output.stdout.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    ensure!(!report.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok((output.status.success(), serde_json::from_slice(report)?))
+fn path(key: &str, level: &str) -> String {
+    format!("/v1/kv/rf3/serial/{key}?consistency={level}")
+}
+
+fn read(node: &Node, key: &str, level: &str) -> Result<String> {
+    values(node, &format!("GET {}", path(key, level)))
+}
+
+fn doctor(node: &Node) -> Result<String> {
+    Ok(rest(node, "GET /v1/doctor", "")?.to_string())
+}
+
+/// Waits until no node has an unconverted table.
+pub(crate) async fn await_conversion(servers: &Servers) -> Result<()> {
+    let is_done = |it: String| !it.contains("is converting") && !it.contains("not responding");
+    eventually("the tables are converted", async || doctor(&servers.nodes[0]).is_ok_and(is_done))
+        .await
+        .with_context(|| servers.logs())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_of_the_release_keeps_two_values_until_it_is_converted() -> Result<()> {
+async fn both_values_of_a_key_survive_and_doctor_says_where() -> Result<()> {
     let (mut servers, _) = unpack("", None)?;
+    // Nothing is converted while a replica is down.
+    servers.start_node(0, &binary()?)?;
+    servers.start_node(1, &binary()?)?;
+    let node = &servers.nodes[0].clone();
+    let put = format!("PUT {}", path("context", "QUORUM"));
+    eventually("two nodes take a write", async || rest(node, &put, "plain").is_ok()).await?;
+    assert!(doctor(node)?.contains("rf3.serial is converting"));
+    let (status, _, refusal) = http(&node.rest, "GET /v1/watch/rf3/serial", "")?;
+    assert!(status == 502 && refusal.contains("is converting"), "{status} {refusal}");
+
     servers.start(&binary()?).await?;
-    let node = servers.nodes[0].clone();
-    let path = |key: &str, level: &str| format!("/v1/kv/rf3/serial/{key}?consistency={level}");
-    let read = |key: &str, level: &str| values(&node, &format!("GET {}", path(key, level)));
-    let put =
-        |key: &str, level: &str, value| rest(&node, &format!("PUT {}", path(key, level)), value);
+    await_conversion(&servers).await?;
+    assert_eq!([read(node, "context", "ALL")?, read(node, "context", "SERIAL")?], ["seen"; 2]);
+    let report = doctor(node)?;
+    let companion = report.split([' ', '"']).find_map(|it| it.strip_prefix("rf3.serial-displaced"));
+    let scan = format!("GET /v1/kv/rf3/serial-displaced{}", companion.context(report.clone())?);
+    let page = rest(node, &format!("{scan}?consistency=ALL&values=true"), "")?;
+    let [row] = &page["rows"].as_array().unwrap()[..] else { panic!("{page}") };
+    assert!(row["key"].as_str().unwrap().starts_with("context/"), "{row}");
+    assert_eq!(row["values"][0]["value"], "plain");
+    Ok(())
+}
 
-    put("context", "ALL", "plain")?;
-    put("new", "SERIAL", "separate")?;
-    assert_eq!([read("context", "SERIAL")?, read("context", "ALL")?], ["seen", "plain"]);
-    assert_eq!([read("new", "SERIAL")?, read("new", "ALL")?], ["separate", ""]);
-
-    let conflicts = json!([
-        { "key": "context", "level": "SERIAL", "serial_value": "seen", "plain_values": ["plain"] }
-    ]);
-    let unchanged = json!({ "changed": false, "converted": 0, "conflicts": conflicts });
-    assert_eq!(convert(&node, "rf3.serial", &[])?, (false, unchanged));
-    assert_eq!(read("new", "ALL")?, "");
-
-    let (succeeded, report) = convert(&node, "rf3.serial", &["--keep", "serial"])?;
-    assert!(succeeded && report["conflicts"] == conflicts, "{report}");
-    put("later", "SERIAL", "one")?;
-    for (key, value) in [("context", "seen"), ("new", "separate"), ("later", "one")] {
-        assert_eq!([read(key, "SERIAL")?, read(key, "ALL")?], [value; 2], "{key}");
+/// Tries to take a lock, and returns whether it was granted.
+fn take(node: &Node, key: &str, holder: &str) -> Result<bool> {
+    let put = format!("PUT {}\r\nIf-None-Match: *", path(key, "SERIAL"));
+    match http(&node.rest, &put, holder)? {
+        (200..300, ..) => Ok(true),
+        (412, ..) => Ok(false),
+        other => anyhow::bail!("{key} at {}: {other:?}", node.name),
     }
-    rest(&node, &format!("DELETE {}", path("context", "ALL")), "")?;
-    assert_eq!(read("context", "SERIAL")?, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_lock_is_granted_twice_in_a_rolling_upgrade_with_an_unconverted_table() -> Result<()> {
+    if std::env::var_os("MERIDIAN_OLDER").is_none() {
+        return skip("separate serial values in an upgrade", "MERIDIAN_OLDER is not set");
+    }
+    let (mut servers, _) = unpack("", None)?;
+    servers.start(&older_binary()?).await?;
+    let (nodes, mut held) = (servers.nodes.clone(), Vec::new());
+    for upgraded in 0..nodes.len() {
+        // Each node takes two locks. One stays idle until the upgrade has ended.
+        for (at, node) in nodes.iter().enumerate() {
+            for kind in ["busy", "idle"] {
+                let key = format!("{kind}-{upgraded}-{at}");
+                assert!(take(node, &key, &node.name)?, "{key}");
+                held.push((key, node.name.clone()));
+            }
+        }
+        assert_eq!(read(&nodes[0], "idle-0-0", "ALL")?, "", "the value is separate");
+        servers.stop(upgraded).await?;
+        servers.start(&binary()?).await?;
+        if upgraded == 0 {
+            let (.., refusal) = http(&nodes[0].rest, "POST /v1/prepare-export", "{}")?;
+            assert!(refusal.contains("is converting"), "no backup may miss a value: {refusal}");
+        }
+        for (key, holder) in held.iter_mut().filter(|(key, _)| key.starts_with("busy")) {
+            for (node, next) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
+                assert!(!take(node, key, "rival")?, "{key} at {}", node.name);
+                assert_eq!(read(next, key, "SERIAL")?, *holder, "{key}");
+                rest(node, &format!("DELETE {}", path(key, "SERIAL")), "")?;
+                assert!(take(next, key, &next.name)?, "{key} at {}", next.name);
+                holder.clone_from(&next.name);
+            }
+        }
+    }
+    await_conversion(&servers).await?;
+    for (key, holder) in &held {
+        assert_eq!(read(&nodes[0], key, "ALL")?, *holder, "{key}");
+        assert!(!take(&nodes[1], key, "rival")?, "{key}");
+    }
+    assert!(!doctor(&nodes[0])?.contains("displaced"));
     Ok(())
 }

@@ -6014,221 +6014,6 @@ func (x *ImportRowsResponse) GetExpired() uint64 {
 	return 0
 }
 
-type ConvertSerialRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// `keyspace.table`.
-	Table string `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
-	// `check` lists conflicts, `convert` moves values, and `finish` marks the table as converted.
-	// Run `convert` twice on every node before `finish` on any.
-	Step string `protobuf:"bytes,2,opt,name=step,proto3" json:"step,omitempty"`
-	// The value that wins a conflict: `serial` or `plain`. If empty, such keys are not converted.
-	Keep string `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"`
-	// From the previous response; empty to start.
-	Cursor        string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ConvertSerialRequest) Reset() {
-	*x = ConvertSerialRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[97]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ConvertSerialRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ConvertSerialRequest) ProtoMessage() {}
-
-func (x *ConvertSerialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[97]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ConvertSerialRequest.ProtoReflect.Descriptor instead.
-func (*ConvertSerialRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{97}
-}
-
-func (x *ConvertSerialRequest) GetTable() string {
-	if x != nil {
-		return x.Table
-	}
-	return ""
-}
-
-func (x *ConvertSerialRequest) GetStep() string {
-	if x != nil {
-		return x.Step
-	}
-	return ""
-}
-
-func (x *ConvertSerialRequest) GetKeep() string {
-	if x != nil {
-		return x.Keep
-	}
-	return ""
-}
-
-func (x *ConvertSerialRequest) GetCursor() string {
-	if x != nil {
-		return x.Cursor
-	}
-	return ""
-}
-
-type ConvertSerialResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node that ran the step.
-	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The number of keys that this call converted.
-	Converted uint64            `protobuf:"varint,2,opt,name=converted,proto3" json:"converted,omitempty"`
-	Conflicts []*SerialConflict `protobuf:"bytes,3,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
-	// Repeat the request with this cursor until it is empty.
-	Cursor        string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ConvertSerialResponse) Reset() {
-	*x = ConvertSerialResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[98]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ConvertSerialResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ConvertSerialResponse) ProtoMessage() {}
-
-func (x *ConvertSerialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[98]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ConvertSerialResponse.ProtoReflect.Descriptor instead.
-func (*ConvertSerialResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{98}
-}
-
-func (x *ConvertSerialResponse) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *ConvertSerialResponse) GetConverted() uint64 {
-	if x != nil {
-		return x.Converted
-	}
-	return 0
-}
-
-func (x *ConvertSerialResponse) GetConflicts() []*SerialConflict {
-	if x != nil {
-		return x.Conflicts
-	}
-	return nil
-}
-
-func (x *ConvertSerialResponse) GetCursor() string {
-	if x != nil {
-		return x.Cursor
-	}
-	return ""
-}
-
-// A key whose serial value differs from its rows. Bytes other than printable ASCII are escaped,
-// and values are cut after 256 bytes.
-type SerialConflict struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// `SERIAL`, or `LOCAL_SERIAL in` and a datacenter.
-	Level         string   `protobuf:"bytes,2,opt,name=level,proto3" json:"level,omitempty"`
-	SerialValue   string   `protobuf:"bytes,3,opt,name=serial_value,json=serialValue,proto3" json:"serial_value,omitempty"`
-	PlainValues   []string `protobuf:"bytes,4,rep,name=plain_values,json=plainValues,proto3" json:"plain_values,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SerialConflict) Reset() {
-	*x = SerialConflict{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[99]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SerialConflict) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SerialConflict) ProtoMessage() {}
-
-func (x *SerialConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[99]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SerialConflict.ProtoReflect.Descriptor instead.
-func (*SerialConflict) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{99}
-}
-
-func (x *SerialConflict) GetKey() string {
-	if x != nil {
-		return x.Key
-	}
-	return ""
-}
-
-func (x *SerialConflict) GetLevel() string {
-	if x != nil {
-		return x.Level
-	}
-	return ""
-}
-
-func (x *SerialConflict) GetSerialValue() string {
-	if x != nil {
-		return x.SerialValue
-	}
-	return ""
-}
-
-func (x *SerialConflict) GetPlainValues() []string {
-	if x != nil {
-		return x.PlainValues
-	}
-	return nil
-}
-
 type CreateSortedTableRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// `keyspace.table`.
@@ -6250,7 +6035,7 @@ type CreateSortedTableRequest struct {
 
 func (x *CreateSortedTableRequest) Reset() {
 	*x = CreateSortedTableRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[100]
+	mi := &file_meridian_v1_operations_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6262,7 +6047,7 @@ func (x *CreateSortedTableRequest) String() string {
 func (*CreateSortedTableRequest) ProtoMessage() {}
 
 func (x *CreateSortedTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[100]
+	mi := &file_meridian_v1_operations_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6275,7 +6060,7 @@ func (x *CreateSortedTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSortedTableRequest.ProtoReflect.Descriptor instead.
 func (*CreateSortedTableRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{100}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *CreateSortedTableRequest) GetTable() string {
@@ -6337,7 +6122,7 @@ type SchemaChanged struct {
 
 func (x *SchemaChanged) Reset() {
 	*x = SchemaChanged{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[101]
+	mi := &file_meridian_v1_operations_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6349,7 +6134,7 @@ func (x *SchemaChanged) String() string {
 func (*SchemaChanged) ProtoMessage() {}
 
 func (x *SchemaChanged) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[101]
+	mi := &file_meridian_v1_operations_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6362,7 +6147,7 @@ func (x *SchemaChanged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChanged.ProtoReflect.Descriptor instead.
 func (*SchemaChanged) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{101}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SchemaChanged) GetChanged() bool {
@@ -6387,7 +6172,7 @@ type CreateIndexRequest struct {
 
 func (x *CreateIndexRequest) Reset() {
 	*x = CreateIndexRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[102]
+	mi := &file_meridian_v1_operations_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6399,7 +6184,7 @@ func (x *CreateIndexRequest) String() string {
 func (*CreateIndexRequest) ProtoMessage() {}
 
 func (x *CreateIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[102]
+	mi := &file_meridian_v1_operations_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6412,7 +6197,7 @@ func (x *CreateIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateIndexRequest.ProtoReflect.Descriptor instead.
 func (*CreateIndexRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{102}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CreateIndexRequest) GetTable() string {
@@ -6456,7 +6241,7 @@ type DropIndexRequest struct {
 
 func (x *DropIndexRequest) Reset() {
 	*x = DropIndexRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[103]
+	mi := &file_meridian_v1_operations_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6468,7 +6253,7 @@ func (x *DropIndexRequest) String() string {
 func (*DropIndexRequest) ProtoMessage() {}
 
 func (x *DropIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[103]
+	mi := &file_meridian_v1_operations_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6481,7 +6266,7 @@ func (x *DropIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropIndexRequest.ProtoReflect.Descriptor instead.
 func (*DropIndexRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{103}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DropIndexRequest) GetTable() string {
@@ -6517,7 +6302,7 @@ type ListIndexesRequest struct {
 
 func (x *ListIndexesRequest) Reset() {
 	*x = ListIndexesRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[104]
+	mi := &file_meridian_v1_operations_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6529,7 +6314,7 @@ func (x *ListIndexesRequest) String() string {
 func (*ListIndexesRequest) ProtoMessage() {}
 
 func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[104]
+	mi := &file_meridian_v1_operations_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6542,7 +6327,7 @@ func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesRequest.ProtoReflect.Descriptor instead.
 func (*ListIndexesRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{104}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListIndexesRequest) GetTable() string {
@@ -6570,7 +6355,7 @@ type ListIndexesResponse struct {
 
 func (x *ListIndexesResponse) Reset() {
 	*x = ListIndexesResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[105]
+	mi := &file_meridian_v1_operations_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6582,7 +6367,7 @@ func (x *ListIndexesResponse) String() string {
 func (*ListIndexesResponse) ProtoMessage() {}
 
 func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[105]
+	mi := &file_meridian_v1_operations_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6595,7 +6380,7 @@ func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesResponse.ProtoReflect.Descriptor instead.
 func (*ListIndexesResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{105}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListIndexesResponse) GetIndexes() []*IndexStatus {
@@ -6630,7 +6415,7 @@ type IndexStatus struct {
 
 func (x *IndexStatus) Reset() {
 	*x = IndexStatus{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[106]
+	mi := &file_meridian_v1_operations_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6642,7 +6427,7 @@ func (x *IndexStatus) String() string {
 func (*IndexStatus) ProtoMessage() {}
 
 func (x *IndexStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[106]
+	mi := &file_meridian_v1_operations_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6655,7 +6440,7 @@ func (x *IndexStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexStatus.ProtoReflect.Descriptor instead.
 func (*IndexStatus) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{106}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *IndexStatus) GetName() string {
@@ -6712,7 +6497,7 @@ type ReclaimBoundedRequest struct {
 
 func (x *ReclaimBoundedRequest) Reset() {
 	*x = ReclaimBoundedRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[107]
+	mi := &file_meridian_v1_operations_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6724,7 +6509,7 @@ func (x *ReclaimBoundedRequest) String() string {
 func (*ReclaimBoundedRequest) ProtoMessage() {}
 
 func (x *ReclaimBoundedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[107]
+	mi := &file_meridian_v1_operations_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6737,7 +6522,7 @@ func (x *ReclaimBoundedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReclaimBoundedRequest.ProtoReflect.Descriptor instead.
 func (*ReclaimBoundedRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{107}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ReclaimBoundedRequest) GetTable() string {
@@ -6769,7 +6554,7 @@ type ReclaimBoundedResponse struct {
 
 func (x *ReclaimBoundedResponse) Reset() {
 	*x = ReclaimBoundedResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[108]
+	mi := &file_meridian_v1_operations_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6781,7 +6566,7 @@ func (x *ReclaimBoundedResponse) String() string {
 func (*ReclaimBoundedResponse) ProtoMessage() {}
 
 func (x *ReclaimBoundedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[108]
+	mi := &file_meridian_v1_operations_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6794,7 +6579,7 @@ func (x *ReclaimBoundedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReclaimBoundedResponse.ProtoReflect.Descriptor instead.
 func (*ReclaimBoundedResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{108}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ReclaimBoundedResponse) GetKeys() uint64 {
@@ -6846,7 +6631,7 @@ type ListConflictsRequest struct {
 
 func (x *ListConflictsRequest) Reset() {
 	*x = ListConflictsRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[109]
+	mi := &file_meridian_v1_operations_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6858,7 +6643,7 @@ func (x *ListConflictsRequest) String() string {
 func (*ListConflictsRequest) ProtoMessage() {}
 
 func (x *ListConflictsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[109]
+	mi := &file_meridian_v1_operations_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6871,7 +6656,7 @@ func (x *ListConflictsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConflictsRequest.ProtoReflect.Descriptor instead.
 func (*ListConflictsRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{109}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListConflictsRequest) GetTable() string {
@@ -6940,7 +6725,7 @@ type ListConflictsResponse struct {
 
 func (x *ListConflictsResponse) Reset() {
 	*x = ListConflictsResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[110]
+	mi := &file_meridian_v1_operations_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6952,7 +6737,7 @@ func (x *ListConflictsResponse) String() string {
 func (*ListConflictsResponse) ProtoMessage() {}
 
 func (x *ListConflictsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[110]
+	mi := &file_meridian_v1_operations_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6965,7 +6750,7 @@ func (x *ListConflictsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConflictsResponse.ProtoReflect.Descriptor instead.
 func (*ListConflictsResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{110}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListConflictsResponse) GetConflicts() []*Conflict {
@@ -7045,7 +6830,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[111]
+	mi := &file_meridian_v1_operations_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7057,7 +6842,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[111]
+	mi := &file_meridian_v1_operations_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7070,7 +6855,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{111}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Conflict) GetId() string {
@@ -7139,7 +6924,7 @@ type ConflictVersion struct {
 
 func (x *ConflictVersion) Reset() {
 	*x = ConflictVersion{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[112]
+	mi := &file_meridian_v1_operations_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7151,7 +6936,7 @@ func (x *ConflictVersion) String() string {
 func (*ConflictVersion) ProtoMessage() {}
 
 func (x *ConflictVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[112]
+	mi := &file_meridian_v1_operations_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7164,7 +6949,7 @@ func (x *ConflictVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictVersion.ProtoReflect.Descriptor instead.
 func (*ConflictVersion) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{112}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ConflictVersion) GetNumber() uint32 {
@@ -7248,7 +7033,7 @@ type ResolveConflictRequest struct {
 
 func (x *ResolveConflictRequest) Reset() {
 	*x = ResolveConflictRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[113]
+	mi := &file_meridian_v1_operations_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7260,7 +7045,7 @@ func (x *ResolveConflictRequest) String() string {
 func (*ResolveConflictRequest) ProtoMessage() {}
 
 func (x *ResolveConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[113]
+	mi := &file_meridian_v1_operations_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7273,7 +7058,7 @@ func (x *ResolveConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveConflictRequest.ProtoReflect.Descriptor instead.
 func (*ResolveConflictRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{113}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ResolveConflictRequest) GetTable() string {
@@ -7321,7 +7106,7 @@ type ResolveConflictResponse struct {
 
 func (x *ResolveConflictResponse) Reset() {
 	*x = ResolveConflictResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[114]
+	mi := &file_meridian_v1_operations_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7333,7 +7118,7 @@ func (x *ResolveConflictResponse) String() string {
 func (*ResolveConflictResponse) ProtoMessage() {}
 
 func (x *ResolveConflictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[114]
+	mi := &file_meridian_v1_operations_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7346,7 +7131,7 @@ func (x *ResolveConflictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveConflictResponse.ProtoReflect.Descriptor instead.
 func (*ResolveConflictResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{114}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ResolveConflictResponse) GetWritten() bool {
@@ -7374,7 +7159,7 @@ type NodeConflictsRequest struct {
 
 func (x *NodeConflictsRequest) Reset() {
 	*x = NodeConflictsRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[115]
+	mi := &file_meridian_v1_operations_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7386,7 +7171,7 @@ func (x *NodeConflictsRequest) String() string {
 func (*NodeConflictsRequest) ProtoMessage() {}
 
 func (x *NodeConflictsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[115]
+	mi := &file_meridian_v1_operations_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7399,7 +7184,7 @@ func (x *NodeConflictsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeConflictsRequest.ProtoReflect.Descriptor instead.
 func (*NodeConflictsRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{115}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *NodeConflictsRequest) GetTableId() uint32 {
@@ -7451,7 +7236,7 @@ type NodeConflictsResponse struct {
 
 func (x *NodeConflictsResponse) Reset() {
 	*x = NodeConflictsResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[116]
+	mi := &file_meridian_v1_operations_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7463,7 +7248,7 @@ func (x *NodeConflictsResponse) String() string {
 func (*NodeConflictsResponse) ProtoMessage() {}
 
 func (x *NodeConflictsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[116]
+	mi := &file_meridian_v1_operations_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7476,7 +7261,7 @@ func (x *NodeConflictsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeConflictsResponse.ProtoReflect.Descriptor instead.
 func (*NodeConflictsResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{116}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *NodeConflictsResponse) GetConcurrentWrites() uint64 {
@@ -7523,7 +7308,7 @@ type ExportDiscardedRequest struct {
 
 func (x *ExportDiscardedRequest) Reset() {
 	*x = ExportDiscardedRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[117]
+	mi := &file_meridian_v1_operations_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7535,7 +7320,7 @@ func (x *ExportDiscardedRequest) String() string {
 func (*ExportDiscardedRequest) ProtoMessage() {}
 
 func (x *ExportDiscardedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[117]
+	mi := &file_meridian_v1_operations_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7548,7 +7333,7 @@ func (x *ExportDiscardedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportDiscardedRequest.ProtoReflect.Descriptor instead.
 func (*ExportDiscardedRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{117}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ExportDiscardedRequest) GetTable() string {
@@ -7593,7 +7378,7 @@ type ExportDiscardedResponse struct {
 
 func (x *ExportDiscardedResponse) Reset() {
 	*x = ExportDiscardedResponse{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[118]
+	mi := &file_meridian_v1_operations_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7605,7 +7390,7 @@ func (x *ExportDiscardedResponse) String() string {
 func (*ExportDiscardedResponse) ProtoMessage() {}
 
 func (x *ExportDiscardedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[118]
+	mi := &file_meridian_v1_operations_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7618,7 +7403,7 @@ func (x *ExportDiscardedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportDiscardedResponse.ProtoReflect.Descriptor instead.
 func (*ExportDiscardedResponse) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{118}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ExportDiscardedResponse) GetRecords() string {
@@ -7658,7 +7443,7 @@ type ImportDiscardedRequest struct {
 
 func (x *ImportDiscardedRequest) Reset() {
 	*x = ImportDiscardedRequest{}
-	mi := &file_meridian_v1_operations_proto_msgTypes[119]
+	mi := &file_meridian_v1_operations_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7670,7 +7455,7 @@ func (x *ImportDiscardedRequest) String() string {
 func (*ImportDiscardedRequest) ProtoMessage() {}
 
 func (x *ImportDiscardedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meridian_v1_operations_proto_msgTypes[119]
+	mi := &file_meridian_v1_operations_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7683,7 +7468,7 @@ func (x *ImportDiscardedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportDiscardedRequest.ProtoReflect.Descriptor instead.
 func (*ImportDiscardedRequest) Descriptor() ([]byte, []int) {
-	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{119}
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ImportDiscardedRequest) GetTable() string {
@@ -8195,22 +7980,7 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\fat_most_once\x18\b \x01(\bR\n" +
 	"atMostOnce\".\n" +
 	"\x12ImportRowsResponse\x12\x18\n" +
-	"\aexpired\x18\x01 \x01(\x04R\aexpired\"l\n" +
-	"\x14ConvertSerialRequest\x12\x14\n" +
-	"\x05table\x18\x01 \x01(\tR\x05table\x12\x12\n" +
-	"\x04step\x18\x02 \x01(\tR\x04step\x12\x12\n" +
-	"\x04keep\x18\x03 \x01(\tR\x04keep\x12\x16\n" +
-	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"\x9c\x01\n" +
-	"\x15ConvertSerialResponse\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
-	"\tconverted\x18\x02 \x01(\x04R\tconverted\x129\n" +
-	"\tconflicts\x18\x03 \x03(\v2\x1b.meridian.v1.SerialConflictR\tconflicts\x12\x16\n" +
-	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"~\n" +
-	"\x0eSerialConflict\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05level\x18\x02 \x01(\tR\x05level\x12!\n" +
-	"\fserial_value\x18\x03 \x01(\tR\vserialValue\x12!\n" +
-	"\fplain_values\x18\x04 \x03(\tR\vplainValues\"\xe3\x02\n" +
+	"\aexpired\x18\x01 \x01(\x04R\aexpired\"\xe3\x02\n" +
 	"\x18CreateSortedTableRequest\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x1b\n" +
 	"\x06policy\x18\x02 \x01(\tH\x00R\x06policy\x88\x01\x01\x12)\n" +
@@ -8351,7 +8121,7 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\rR\atableId\x12 \n" +
 	"\vconsistency\x18\x03 \x01(\tR\vconsistency\x12\x18\n" +
-	"\arecords\x18\x04 \x01(\tR\arecords2\xa6#\n" +
+	"\arecords\x18\x04 \x01(\tR\arecords2\xce\"\n" +
 	"\n" +
 	"Operations\x12@\n" +
 	"\x04Ping\x12\x18.meridian.v1.PingRequest\x1a\x19.meridian.v1.PingResponse\"\x03\x90\x02\x01\x12O\n" +
@@ -8413,8 +8183,7 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\n" +
 	"ImportRows\x12\x1e.meridian.v1.ImportRowsRequest\x1a\x1f.meridian.v1.ImportRowsResponse\x12a\n" +
 	"\x0fExportDiscarded\x12#.meridian.v1.ExportDiscardedRequest\x1a$.meridian.v1.ExportDiscardedResponse\"\x03\x90\x02\x01\x12W\n" +
-	"\x0fImportDiscarded\x12#.meridian.v1.ImportDiscardedRequest\x1a\x1f.meridian.v1.ImportRowsResponse\x12V\n" +
-	"\rConvertSerial\x12!.meridian.v1.ConvertSerialRequest\x1a\".meridian.v1.ConvertSerialResponseB5\n" +
+	"\x0fImportDiscarded\x12#.meridian.v1.ImportDiscardedRequest\x1a\x1f.meridian.v1.ImportRowsResponseB5\n" +
 	"\vmeridian.v1P\x01Z$meridian.example/meridian/meridianpbb\x06proto3"
 
 var (
@@ -8429,7 +8198,7 @@ func file_meridian_v1_operations_proto_rawDescGZIP() []byte {
 	return file_meridian_v1_operations_proto_rawDescData
 }
 
-var file_meridian_v1_operations_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
+var file_meridian_v1_operations_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
 var file_meridian_v1_operations_proto_goTypes = []any{
 	(*PingRequest)(nil),               // 0: meridian.v1.PingRequest
 	(*PingResponse)(nil),              // 1: meridian.v1.PingResponse
@@ -8528,39 +8297,36 @@ var file_meridian_v1_operations_proto_goTypes = []any{
 	(*ExportModuleResponse)(nil),      // 94: meridian.v1.ExportModuleResponse
 	(*ImportRowsRequest)(nil),         // 95: meridian.v1.ImportRowsRequest
 	(*ImportRowsResponse)(nil),        // 96: meridian.v1.ImportRowsResponse
-	(*ConvertSerialRequest)(nil),      // 97: meridian.v1.ConvertSerialRequest
-	(*ConvertSerialResponse)(nil),     // 98: meridian.v1.ConvertSerialResponse
-	(*SerialConflict)(nil),            // 99: meridian.v1.SerialConflict
-	(*CreateSortedTableRequest)(nil),  // 100: meridian.v1.CreateSortedTableRequest
-	(*SchemaChanged)(nil),             // 101: meridian.v1.SchemaChanged
-	(*CreateIndexRequest)(nil),        // 102: meridian.v1.CreateIndexRequest
-	(*DropIndexRequest)(nil),          // 103: meridian.v1.DropIndexRequest
-	(*ListIndexesRequest)(nil),        // 104: meridian.v1.ListIndexesRequest
-	(*ListIndexesResponse)(nil),       // 105: meridian.v1.ListIndexesResponse
-	(*IndexStatus)(nil),               // 106: meridian.v1.IndexStatus
-	(*ReclaimBoundedRequest)(nil),     // 107: meridian.v1.ReclaimBoundedRequest
-	(*ReclaimBoundedResponse)(nil),    // 108: meridian.v1.ReclaimBoundedResponse
-	(*ListConflictsRequest)(nil),      // 109: meridian.v1.ListConflictsRequest
-	(*ListConflictsResponse)(nil),     // 110: meridian.v1.ListConflictsResponse
-	(*Conflict)(nil),                  // 111: meridian.v1.Conflict
-	(*ConflictVersion)(nil),           // 112: meridian.v1.ConflictVersion
-	(*ResolveConflictRequest)(nil),    // 113: meridian.v1.ResolveConflictRequest
-	(*ResolveConflictResponse)(nil),   // 114: meridian.v1.ResolveConflictResponse
-	(*NodeConflictsRequest)(nil),      // 115: meridian.v1.NodeConflictsRequest
-	(*NodeConflictsResponse)(nil),     // 116: meridian.v1.NodeConflictsResponse
-	(*ExportDiscardedRequest)(nil),    // 117: meridian.v1.ExportDiscardedRequest
-	(*ExportDiscardedResponse)(nil),   // 118: meridian.v1.ExportDiscardedResponse
-	(*ImportDiscardedRequest)(nil),    // 119: meridian.v1.ImportDiscardedRequest
-	nil,                               // 120: meridian.v1.NodeStats.LatencyEntry
-	nil,                               // 121: meridian.v1.AlterTableSettingsRequest.SetEntry
-	nil,                               // 122: meridian.v1.TableSettingsResponse.SettingsEntry
-	nil,                               // 123: meridian.v1.SetRatesRequest.SetEntry
-	nil,                               // 124: meridian.v1.RatesResponse.RatesEntry
-	nil,                               // 125: meridian.v1.HintsResponse.PendingEntry
-	nil,                               // 126: meridian.v1.GetVnodesResponse.NodesEntry
-	nil,                               // 127: meridian.v1.PrepareExportResponse.TablesEntry
-	nil,                               // 128: meridian.v1.GetTableActivityResponse.DigestsEntry
-	nil,                               // 129: meridian.v1.NodeConflictsResponse.RecordsEntry
+	(*CreateSortedTableRequest)(nil),  // 97: meridian.v1.CreateSortedTableRequest
+	(*SchemaChanged)(nil),             // 98: meridian.v1.SchemaChanged
+	(*CreateIndexRequest)(nil),        // 99: meridian.v1.CreateIndexRequest
+	(*DropIndexRequest)(nil),          // 100: meridian.v1.DropIndexRequest
+	(*ListIndexesRequest)(nil),        // 101: meridian.v1.ListIndexesRequest
+	(*ListIndexesResponse)(nil),       // 102: meridian.v1.ListIndexesResponse
+	(*IndexStatus)(nil),               // 103: meridian.v1.IndexStatus
+	(*ReclaimBoundedRequest)(nil),     // 104: meridian.v1.ReclaimBoundedRequest
+	(*ReclaimBoundedResponse)(nil),    // 105: meridian.v1.ReclaimBoundedResponse
+	(*ListConflictsRequest)(nil),      // 106: meridian.v1.ListConflictsRequest
+	(*ListConflictsResponse)(nil),     // 107: meridian.v1.ListConflictsResponse
+	(*Conflict)(nil),                  // 108: meridian.v1.Conflict
+	(*ConflictVersion)(nil),           // 109: meridian.v1.ConflictVersion
+	(*ResolveConflictRequest)(nil),    // 110: meridian.v1.ResolveConflictRequest
+	(*ResolveConflictResponse)(nil),   // 111: meridian.v1.ResolveConflictResponse
+	(*NodeConflictsRequest)(nil),      // 112: meridian.v1.NodeConflictsRequest
+	(*NodeConflictsResponse)(nil),     // 113: meridian.v1.NodeConflictsResponse
+	(*ExportDiscardedRequest)(nil),    // 114: meridian.v1.ExportDiscardedRequest
+	(*ExportDiscardedResponse)(nil),   // 115: meridian.v1.ExportDiscardedResponse
+	(*ImportDiscardedRequest)(nil),    // 116: meridian.v1.ImportDiscardedRequest
+	nil,                               // 117: meridian.v1.NodeStats.LatencyEntry
+	nil,                               // 118: meridian.v1.AlterTableSettingsRequest.SetEntry
+	nil,                               // 119: meridian.v1.TableSettingsResponse.SettingsEntry
+	nil,                               // 120: meridian.v1.SetRatesRequest.SetEntry
+	nil,                               // 121: meridian.v1.RatesResponse.RatesEntry
+	nil,                               // 122: meridian.v1.HintsResponse.PendingEntry
+	nil,                               // 123: meridian.v1.GetVnodesResponse.NodesEntry
+	nil,                               // 124: meridian.v1.PrepareExportResponse.TablesEntry
+	nil,                               // 125: meridian.v1.GetTableActivityResponse.DigestsEntry
+	nil,                               // 126: meridian.v1.NodeConflictsResponse.RecordsEntry
 }
 var file_meridian_v1_operations_proto_depIdxs = []int32{
 	4,   // 0: meridian.v1.ListNodesResponse.nodes:type_name -> meridian.v1.ListedNode
@@ -8568,7 +8334,7 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	8,   // 2: meridian.v1.GetRoutesResponse.rings:type_name -> meridian.v1.RouteRing
 	11,  // 3: meridian.v1.GetOverviewResponse.nodes:type_name -> meridian.v1.NodeOverview
 	12,  // 4: meridian.v1.NodeOverview.stats:type_name -> meridian.v1.NodeStats
-	120, // 5: meridian.v1.NodeStats.latency:type_name -> meridian.v1.NodeStats.LatencyEntry
+	117, // 5: meridian.v1.NodeStats.latency:type_name -> meridian.v1.NodeStats.LatencyEntry
 	67,  // 6: meridian.v1.NodeStats.caches:type_name -> meridian.v1.CacheLevel
 	20,  // 7: meridian.v1.NodeStats.links:type_name -> meridian.v1.DatacenterLink
 	15,  // 8: meridian.v1.GetStreamsResponse.nodes:type_name -> meridian.v1.NodeStreams
@@ -8582,142 +8348,139 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	32,  // 16: meridian.v1.ListUsersResponse.users:type_name -> meridian.v1.User
 	33,  // 17: meridian.v1.User.tokens:type_name -> meridian.v1.UserToken
 	39,  // 18: meridian.v1.ListUserLimitsResponse.users:type_name -> meridian.v1.UserLimits
-	121, // 19: meridian.v1.AlterTableSettingsRequest.set:type_name -> meridian.v1.AlterTableSettingsRequest.SetEntry
-	122, // 20: meridian.v1.TableSettingsResponse.settings:type_name -> meridian.v1.TableSettingsResponse.SettingsEntry
-	123, // 21: meridian.v1.SetRatesRequest.set:type_name -> meridian.v1.SetRatesRequest.SetEntry
-	124, // 22: meridian.v1.RatesResponse.rates:type_name -> meridian.v1.RatesResponse.RatesEntry
+	118, // 19: meridian.v1.AlterTableSettingsRequest.set:type_name -> meridian.v1.AlterTableSettingsRequest.SetEntry
+	119, // 20: meridian.v1.TableSettingsResponse.settings:type_name -> meridian.v1.TableSettingsResponse.SettingsEntry
+	120, // 21: meridian.v1.SetRatesRequest.set:type_name -> meridian.v1.SetRatesRequest.SetEntry
+	121, // 22: meridian.v1.RatesResponse.rates:type_name -> meridian.v1.RatesResponse.RatesEntry
 	55,  // 23: meridian.v1.ResidencyResponse.keyspaces:type_name -> meridian.v1.Residency
 	58,  // 24: meridian.v1.AwaitReplicationResponse.pending:type_name -> meridian.v1.PendingReplication
-	125, // 25: meridian.v1.HintsResponse.pending:type_name -> meridian.v1.HintsResponse.PendingEntry
+	122, // 25: meridian.v1.HintsResponse.pending:type_name -> meridian.v1.HintsResponse.PendingEntry
 	67,  // 26: meridian.v1.CacheStatsResponse.levels:type_name -> meridian.v1.CacheLevel
 	68,  // 27: meridian.v1.CacheStatsResponse.servers:type_name -> meridian.v1.CacheServer
-	126, // 28: meridian.v1.GetVnodesResponse.nodes:type_name -> meridian.v1.GetVnodesResponse.NodesEntry
-	127, // 29: meridian.v1.PrepareExportResponse.tables:type_name -> meridian.v1.PrepareExportResponse.TablesEntry
+	123, // 28: meridian.v1.GetVnodesResponse.nodes:type_name -> meridian.v1.GetVnodesResponse.NodesEntry
+	124, // 29: meridian.v1.PrepareExportResponse.tables:type_name -> meridian.v1.PrepareExportResponse.TablesEntry
 	55,  // 30: meridian.v1.PrepareExportResponse.residencies:type_name -> meridian.v1.Residency
 	83,  // 31: meridian.v1.ListChangesRequest.range:type_name -> meridian.v1.ExportRowsRequest
 	84,  // 32: meridian.v1.ListChangesRequest.since:type_name -> meridian.v1.RangeMark
 	87,  // 33: meridian.v1.ListChangesResponse.ranges:type_name -> meridian.v1.ChangedRange
 	84,  // 34: meridian.v1.ChangedRange.now:type_name -> meridian.v1.RangeMark
-	128, // 35: meridian.v1.GetTableActivityResponse.digests:type_name -> meridian.v1.GetTableActivityResponse.DigestsEntry
+	125, // 35: meridian.v1.GetTableActivityResponse.digests:type_name -> meridian.v1.GetTableActivityResponse.DigestsEntry
 	55,  // 36: meridian.v1.GetTableActivityResponse.residencies:type_name -> meridian.v1.Residency
-	99,  // 37: meridian.v1.ConvertSerialResponse.conflicts:type_name -> meridian.v1.SerialConflict
-	106, // 38: meridian.v1.ListIndexesResponse.indexes:type_name -> meridian.v1.IndexStatus
-	111, // 39: meridian.v1.ListConflictsResponse.conflicts:type_name -> meridian.v1.Conflict
-	112, // 40: meridian.v1.Conflict.versions:type_name -> meridian.v1.ConflictVersion
-	129, // 41: meridian.v1.NodeConflictsResponse.records:type_name -> meridian.v1.NodeConflictsResponse.RecordsEntry
-	0,   // 42: meridian.v1.Operations.Ping:input_type -> meridian.v1.PingRequest
-	2,   // 43: meridian.v1.Operations.ListNodes:input_type -> meridian.v1.ListNodesRequest
-	5,   // 44: meridian.v1.Operations.GetRoutes:input_type -> meridian.v1.GetRoutesRequest
-	9,   // 45: meridian.v1.Operations.GetOverview:input_type -> meridian.v1.GetOverviewRequest
-	13,  // 46: meridian.v1.Operations.GetStreams:input_type -> meridian.v1.GetStreamsRequest
-	21,  // 47: meridian.v1.Operations.InspectKey:input_type -> meridian.v1.InspectKeyRequest
-	26,  // 48: meridian.v1.Operations.CreateUser:input_type -> meridian.v1.CreateUserRequest
-	27,  // 49: meridian.v1.Operations.AlterUser:input_type -> meridian.v1.AlterUserRequest
-	36,  // 50: meridian.v1.Operations.LimitUser:input_type -> meridian.v1.LimitUserRequest
-	37,  // 51: meridian.v1.Operations.ListUserLimits:input_type -> meridian.v1.ListUserLimitsRequest
-	28,  // 52: meridian.v1.Operations.DropUser:input_type -> meridian.v1.DropUserRequest
-	30,  // 53: meridian.v1.Operations.ListUsers:input_type -> meridian.v1.ListUsersRequest
-	34,  // 54: meridian.v1.Operations.CreateToken:input_type -> meridian.v1.CreateTokenRequest
-	40,  // 55: meridian.v1.Operations.RevokeToken:input_type -> meridian.v1.RevokeTokenRequest
-	41,  // 56: meridian.v1.Operations.ExportUsers:input_type -> meridian.v1.ExportUsersRequest
-	43,  // 57: meridian.v1.Operations.ImportUsers:input_type -> meridian.v1.ImportUsersRequest
-	100, // 58: meridian.v1.Operations.CreateSortedTable:input_type -> meridian.v1.CreateSortedTableRequest
-	102, // 59: meridian.v1.Operations.CreateIndex:input_type -> meridian.v1.CreateIndexRequest
-	103, // 60: meridian.v1.Operations.DropIndex:input_type -> meridian.v1.DropIndexRequest
-	104, // 61: meridian.v1.Operations.ListIndexes:input_type -> meridian.v1.ListIndexesRequest
-	107, // 62: meridian.v1.Operations.ReclaimBounded:input_type -> meridian.v1.ReclaimBoundedRequest
-	44,  // 63: meridian.v1.Operations.GetTableSettings:input_type -> meridian.v1.GetTableSettingsRequest
-	45,  // 64: meridian.v1.Operations.AlterTableSettings:input_type -> meridian.v1.AlterTableSettingsRequest
-	109, // 65: meridian.v1.Operations.ListConflicts:input_type -> meridian.v1.ListConflictsRequest
-	113, // 66: meridian.v1.Operations.ResolveConflict:input_type -> meridian.v1.ResolveConflictRequest
-	115, // 67: meridian.v1.Operations.NodeConflicts:input_type -> meridian.v1.NodeConflictsRequest
-	47,  // 68: meridian.v1.Operations.DropKeyspace:input_type -> meridian.v1.DropKeyspaceRequest
-	52,  // 69: meridian.v1.Operations.SetResidency:input_type -> meridian.v1.SetResidencyRequest
-	53,  // 70: meridian.v1.Operations.GetResidency:input_type -> meridian.v1.GetResidencyRequest
-	56,  // 71: meridian.v1.Operations.AwaitReplication:input_type -> meridian.v1.AwaitReplicationRequest
-	59,  // 72: meridian.v1.Operations.GetReplicaLags:input_type -> meridian.v1.GetReplicaLagsRequest
-	61,  // 73: meridian.v1.Operations.GetHints:input_type -> meridian.v1.GetHintsRequest
-	62,  // 74: meridian.v1.Operations.PauseHints:input_type -> meridian.v1.PauseHintsRequest
-	63,  // 75: meridian.v1.Operations.ResumeHints:input_type -> meridian.v1.ResumeHintsRequest
-	49,  // 76: meridian.v1.Operations.GetRates:input_type -> meridian.v1.GetRatesRequest
-	50,  // 77: meridian.v1.Operations.SetRates:input_type -> meridian.v1.SetRatesRequest
-	75,  // 78: meridian.v1.Operations.GetVnodes:input_type -> meridian.v1.GetVnodesRequest
-	77,  // 79: meridian.v1.Operations.SplitVnodes:input_type -> meridian.v1.SplitVnodesRequest
-	73,  // 80: meridian.v1.Operations.Flush:input_type -> meridian.v1.FlushRequest
-	79,  // 81: meridian.v1.Operations.Compact:input_type -> meridian.v1.CompactRequest
-	65,  // 82: meridian.v1.Operations.CacheStats:input_type -> meridian.v1.CacheStatsRequest
-	69,  // 83: meridian.v1.Operations.InvalidateCache:input_type -> meridian.v1.InvalidateCacheRequest
-	71,  // 84: meridian.v1.Operations.WarmCache:input_type -> meridian.v1.WarmCacheRequest
-	81,  // 85: meridian.v1.Operations.PrepareExport:input_type -> meridian.v1.PrepareExportRequest
-	83,  // 86: meridian.v1.Operations.ExportRows:input_type -> meridian.v1.ExportRowsRequest
-	85,  // 87: meridian.v1.Operations.ListChanges:input_type -> meridian.v1.ListChangesRequest
-	88,  // 88: meridian.v1.Operations.GetTableActivity:input_type -> meridian.v1.GetTableActivityRequest
-	90,  // 89: meridian.v1.Operations.RunBackupTask:input_type -> meridian.v1.RunBackupTaskRequest
-	17,  // 90: meridian.v1.Operations.ReportBackup:input_type -> meridian.v1.ReportBackupRequest
-	93,  // 91: meridian.v1.Operations.ExportModule:input_type -> meridian.v1.ExportModuleRequest
-	95,  // 92: meridian.v1.Operations.ImportRows:input_type -> meridian.v1.ImportRowsRequest
-	117, // 93: meridian.v1.Operations.ExportDiscarded:input_type -> meridian.v1.ExportDiscardedRequest
-	119, // 94: meridian.v1.Operations.ImportDiscarded:input_type -> meridian.v1.ImportDiscardedRequest
-	97,  // 95: meridian.v1.Operations.ConvertSerial:input_type -> meridian.v1.ConvertSerialRequest
-	1,   // 96: meridian.v1.Operations.Ping:output_type -> meridian.v1.PingResponse
-	3,   // 97: meridian.v1.Operations.ListNodes:output_type -> meridian.v1.ListNodesResponse
-	6,   // 98: meridian.v1.Operations.GetRoutes:output_type -> meridian.v1.GetRoutesResponse
-	10,  // 99: meridian.v1.Operations.GetOverview:output_type -> meridian.v1.GetOverviewResponse
-	14,  // 100: meridian.v1.Operations.GetStreams:output_type -> meridian.v1.GetStreamsResponse
-	22,  // 101: meridian.v1.Operations.InspectKey:output_type -> meridian.v1.InspectKeyResponse
-	29,  // 102: meridian.v1.Operations.CreateUser:output_type -> meridian.v1.UsersChanged
-	29,  // 103: meridian.v1.Operations.AlterUser:output_type -> meridian.v1.UsersChanged
-	29,  // 104: meridian.v1.Operations.LimitUser:output_type -> meridian.v1.UsersChanged
-	38,  // 105: meridian.v1.Operations.ListUserLimits:output_type -> meridian.v1.ListUserLimitsResponse
-	29,  // 106: meridian.v1.Operations.DropUser:output_type -> meridian.v1.UsersChanged
-	31,  // 107: meridian.v1.Operations.ListUsers:output_type -> meridian.v1.ListUsersResponse
-	35,  // 108: meridian.v1.Operations.CreateToken:output_type -> meridian.v1.CreateTokenResponse
-	29,  // 109: meridian.v1.Operations.RevokeToken:output_type -> meridian.v1.UsersChanged
-	42,  // 110: meridian.v1.Operations.ExportUsers:output_type -> meridian.v1.ExportUsersResponse
-	29,  // 111: meridian.v1.Operations.ImportUsers:output_type -> meridian.v1.UsersChanged
-	101, // 112: meridian.v1.Operations.CreateSortedTable:output_type -> meridian.v1.SchemaChanged
-	101, // 113: meridian.v1.Operations.CreateIndex:output_type -> meridian.v1.SchemaChanged
-	101, // 114: meridian.v1.Operations.DropIndex:output_type -> meridian.v1.SchemaChanged
-	105, // 115: meridian.v1.Operations.ListIndexes:output_type -> meridian.v1.ListIndexesResponse
-	108, // 116: meridian.v1.Operations.ReclaimBounded:output_type -> meridian.v1.ReclaimBoundedResponse
-	46,  // 117: meridian.v1.Operations.GetTableSettings:output_type -> meridian.v1.TableSettingsResponse
-	46,  // 118: meridian.v1.Operations.AlterTableSettings:output_type -> meridian.v1.TableSettingsResponse
-	110, // 119: meridian.v1.Operations.ListConflicts:output_type -> meridian.v1.ListConflictsResponse
-	114, // 120: meridian.v1.Operations.ResolveConflict:output_type -> meridian.v1.ResolveConflictResponse
-	116, // 121: meridian.v1.Operations.NodeConflicts:output_type -> meridian.v1.NodeConflictsResponse
-	48,  // 122: meridian.v1.Operations.DropKeyspace:output_type -> meridian.v1.DropKeyspaceResponse
-	54,  // 123: meridian.v1.Operations.SetResidency:output_type -> meridian.v1.ResidencyResponse
-	54,  // 124: meridian.v1.Operations.GetResidency:output_type -> meridian.v1.ResidencyResponse
-	57,  // 125: meridian.v1.Operations.AwaitReplication:output_type -> meridian.v1.AwaitReplicationResponse
-	60,  // 126: meridian.v1.Operations.GetReplicaLags:output_type -> meridian.v1.GetReplicaLagsResponse
-	64,  // 127: meridian.v1.Operations.GetHints:output_type -> meridian.v1.HintsResponse
-	64,  // 128: meridian.v1.Operations.PauseHints:output_type -> meridian.v1.HintsResponse
-	64,  // 129: meridian.v1.Operations.ResumeHints:output_type -> meridian.v1.HintsResponse
-	51,  // 130: meridian.v1.Operations.GetRates:output_type -> meridian.v1.RatesResponse
-	51,  // 131: meridian.v1.Operations.SetRates:output_type -> meridian.v1.RatesResponse
-	76,  // 132: meridian.v1.Operations.GetVnodes:output_type -> meridian.v1.GetVnodesResponse
-	78,  // 133: meridian.v1.Operations.SplitVnodes:output_type -> meridian.v1.SplitVnodesResponse
-	74,  // 134: meridian.v1.Operations.Flush:output_type -> meridian.v1.FlushResponse
-	80,  // 135: meridian.v1.Operations.Compact:output_type -> meridian.v1.CompactResponse
-	66,  // 136: meridian.v1.Operations.CacheStats:output_type -> meridian.v1.CacheStatsResponse
-	70,  // 137: meridian.v1.Operations.InvalidateCache:output_type -> meridian.v1.InvalidateCacheResponse
-	72,  // 138: meridian.v1.Operations.WarmCache:output_type -> meridian.v1.WarmCacheResponse
-	82,  // 139: meridian.v1.Operations.PrepareExport:output_type -> meridian.v1.PrepareExportResponse
-	92,  // 140: meridian.v1.Operations.ExportRows:output_type -> meridian.v1.ExportRowsResponse
-	86,  // 141: meridian.v1.Operations.ListChanges:output_type -> meridian.v1.ListChangesResponse
-	89,  // 142: meridian.v1.Operations.GetTableActivity:output_type -> meridian.v1.GetTableActivityResponse
-	91,  // 143: meridian.v1.Operations.RunBackupTask:output_type -> meridian.v1.RunBackupTaskResponse
-	18,  // 144: meridian.v1.Operations.ReportBackup:output_type -> meridian.v1.ReportBackupResponse
-	94,  // 145: meridian.v1.Operations.ExportModule:output_type -> meridian.v1.ExportModuleResponse
-	96,  // 146: meridian.v1.Operations.ImportRows:output_type -> meridian.v1.ImportRowsResponse
-	118, // 147: meridian.v1.Operations.ExportDiscarded:output_type -> meridian.v1.ExportDiscardedResponse
-	96,  // 148: meridian.v1.Operations.ImportDiscarded:output_type -> meridian.v1.ImportRowsResponse
-	98,  // 149: meridian.v1.Operations.ConvertSerial:output_type -> meridian.v1.ConvertSerialResponse
-	96,  // [96:150] is the sub-list for method output_type
-	42,  // [42:96] is the sub-list for method input_type
-	42,  // [42:42] is the sub-list for extension type_name
-	42,  // [42:42] is the sub-list for extension extendee
-	0,   // [0:42] is the sub-list for field type_name
+	103, // 37: meridian.v1.ListIndexesResponse.indexes:type_name -> meridian.v1.IndexStatus
+	108, // 38: meridian.v1.ListConflictsResponse.conflicts:type_name -> meridian.v1.Conflict
+	109, // 39: meridian.v1.Conflict.versions:type_name -> meridian.v1.ConflictVersion
+	126, // 40: meridian.v1.NodeConflictsResponse.records:type_name -> meridian.v1.NodeConflictsResponse.RecordsEntry
+	0,   // 41: meridian.v1.Operations.Ping:input_type -> meridian.v1.PingRequest
+	2,   // 42: meridian.v1.Operations.ListNodes:input_type -> meridian.v1.ListNodesRequest
+	5,   // 43: meridian.v1.Operations.GetRoutes:input_type -> meridian.v1.GetRoutesRequest
+	9,   // 44: meridian.v1.Operations.GetOverview:input_type -> meridian.v1.GetOverviewRequest
+	13,  // 45: meridian.v1.Operations.GetStreams:input_type -> meridian.v1.GetStreamsRequest
+	21,  // 46: meridian.v1.Operations.InspectKey:input_type -> meridian.v1.InspectKeyRequest
+	26,  // 47: meridian.v1.Operations.CreateUser:input_type -> meridian.v1.CreateUserRequest
+	27,  // 48: meridian.v1.Operations.AlterUser:input_type -> meridian.v1.AlterUserRequest
+	36,  // 49: meridian.v1.Operations.LimitUser:input_type -> meridian.v1.LimitUserRequest
+	37,  // 50: meridian.v1.Operations.ListUserLimits:input_type -> meridian.v1.ListUserLimitsRequest
+	28,  // 51: meridian.v1.Operations.DropUser:input_type -> meridian.v1.DropUserRequest
+	30,  // 52: meridian.v1.Operations.ListUsers:input_type -> meridian.v1.ListUsersRequest
+	34,  // 53: meridian.v1.Operations.CreateToken:input_type -> meridian.v1.CreateTokenRequest
+	40,  // 54: meridian.v1.Operations.RevokeToken:input_type -> meridian.v1.RevokeTokenRequest
+	41,  // 55: meridian.v1.Operations.ExportUsers:input_type -> meridian.v1.ExportUsersRequest
+	43,  // 56: meridian.v1.Operations.ImportUsers:input_type -> meridian.v1.ImportUsersRequest
+	97,  // 57: meridian.v1.Operations.CreateSortedTable:input_type -> meridian.v1.CreateSortedTableRequest
+	99,  // 58: meridian.v1.Operations.CreateIndex:input_type -> meridian.v1.CreateIndexRequest
+	100, // 59: meridian.v1.Operations.DropIndex:input_type -> meridian.v1.DropIndexRequest
+	101, // 60: meridian.v1.Operations.ListIndexes:input_type -> meridian.v1.ListIndexesRequest
+	104, // 61: meridian.v1.Operations.ReclaimBounded:input_type -> meridian.v1.ReclaimBoundedRequest
+	44,  // 62: meridian.v1.Operations.GetTableSettings:input_type -> meridian.v1.GetTableSettingsRequest
+	45,  // 63: meridian.v1.Operations.AlterTableSettings:input_type -> meridian.v1.AlterTableSettingsRequest
+	106, // 64: meridian.v1.Operations.ListConflicts:input_type -> meridian.v1.ListConflictsRequest
+	110, // 65: meridian.v1.Operations.ResolveConflict:input_type -> meridian.v1.ResolveConflictRequest
+	112, // 66: meridian.v1.Operations.NodeConflicts:input_type -> meridian.v1.NodeConflictsRequest
+	47,  // 67: meridian.v1.Operations.DropKeyspace:input_type -> meridian.v1.DropKeyspaceRequest
+	52,  // 68: meridian.v1.Operations.SetResidency:input_type -> meridian.v1.SetResidencyRequest
+	53,  // 69: meridian.v1.Operations.GetResidency:input_type -> meridian.v1.GetResidencyRequest
+	56,  // 70: meridian.v1.Operations.AwaitReplication:input_type -> meridian.v1.AwaitReplicationRequest
+	59,  // 71: meridian.v1.Operations.GetReplicaLags:input_type -> meridian.v1.GetReplicaLagsRequest
+	61,  // 72: meridian.v1.Operations.GetHints:input_type -> meridian.v1.GetHintsRequest
+	62,  // 73: meridian.v1.Operations.PauseHints:input_type -> meridian.v1.PauseHintsRequest
+	63,  // 74: meridian.v1.Operations.ResumeHints:input_type -> meridian.v1.ResumeHintsRequest
+	49,  // 75: meridian.v1.Operations.GetRates:input_type -> meridian.v1.GetRatesRequest
+	50,  // 76: meridian.v1.Operations.SetRates:input_type -> meridian.v1.SetRatesRequest
+	75,  // 77: meridian.v1.Operations.GetVnodes:input_type -> meridian.v1.GetVnodesRequest
+	77,  // 78: meridian.v1.Operations.SplitVnodes:input_type -> meridian.v1.SplitVnodesRequest
+	73,  // 79: meridian.v1.Operations.Flush:input_type -> meridian.v1.FlushRequest
+	79,  // 80: meridian.v1.Operations.Compact:input_type -> meridian.v1.CompactRequest
+	65,  // 81: meridian.v1.Operations.CacheStats:input_type -> meridian.v1.CacheStatsRequest
+	69,  // 82: meridian.v1.Operations.InvalidateCache:input_type -> meridian.v1.InvalidateCacheRequest
+	71,  // 83: meridian.v1.Operations.WarmCache:input_type -> meridian.v1.WarmCacheRequest
+	81,  // 84: meridian.v1.Operations.PrepareExport:input_type -> meridian.v1.PrepareExportRequest
+	83,  // 85: meridian.v1.Operations.ExportRows:input_type -> meridian.v1.ExportRowsRequest
+	85,  // 86: meridian.v1.Operations.ListChanges:input_type -> meridian.v1.ListChangesRequest
+	88,  // 87: meridian.v1.Operations.GetTableActivity:input_type -> meridian.v1.GetTableActivityRequest
+	90,  // 88: meridian.v1.Operations.RunBackupTask:input_type -> meridian.v1.RunBackupTaskRequest
+	17,  // 89: meridian.v1.Operations.ReportBackup:input_type -> meridian.v1.ReportBackupRequest
+	93,  // 90: meridian.v1.Operations.ExportModule:input_type -> meridian.v1.ExportModuleRequest
+	95,  // 91: meridian.v1.Operations.ImportRows:input_type -> meridian.v1.ImportRowsRequest
+	114, // 92: meridian.v1.Operations.ExportDiscarded:input_type -> meridian.v1.ExportDiscardedRequest
+	116, // 93: meridian.v1.Operations.ImportDiscarded:input_type -> meridian.v1.ImportDiscardedRequest
+	1,   // 94: meridian.v1.Operations.Ping:output_type -> meridian.v1.PingResponse
+	3,   // 95: meridian.v1.Operations.ListNodes:output_type -> meridian.v1.ListNodesResponse
+	6,   // 96: meridian.v1.Operations.GetRoutes:output_type -> meridian.v1.GetRoutesResponse
+	10,  // 97: meridian.v1.Operations.GetOverview:output_type -> meridian.v1.GetOverviewResponse
+	14,  // 98: meridian.v1.Operations.GetStreams:output_type -> meridian.v1.GetStreamsResponse
+	22,  // 99: meridian.v1.Operations.InspectKey:output_type -> meridian.v1.InspectKeyResponse
+	29,  // 100: meridian.v1.Operations.CreateUser:output_type -> meridian.v1.UsersChanged
+	29,  // 101: meridian.v1.Operations.AlterUser:output_type -> meridian.v1.UsersChanged
+	29,  // 102: meridian.v1.Operations.LimitUser:output_type -> meridian.v1.UsersChanged
+	38,  // 103: meridian.v1.Operations.ListUserLimits:output_type -> meridian.v1.ListUserLimitsResponse
+	29,  // 104: meridian.v1.Operations.DropUser:output_type -> meridian.v1.UsersChanged
+	31,  // 105: meridian.v1.Operations.ListUsers:output_type -> meridian.v1.ListUsersResponse
+	35,  // 106: meridian.v1.Operations.CreateToken:output_type -> meridian.v1.CreateTokenResponse
+	29,  // 107: meridian.v1.Operations.RevokeToken:output_type -> meridian.v1.UsersChanged
+	42,  // 108: meridian.v1.Operations.ExportUsers:output_type -> meridian.v1.ExportUsersResponse
+	29,  // 109: meridian.v1.Operations.ImportUsers:output_type -> meridian.v1.UsersChanged
+	98,  // 110: meridian.v1.Operations.CreateSortedTable:output_type -> meridian.v1.SchemaChanged
+	98,  // 111: meridian.v1.Operations.CreateIndex:output_type -> meridian.v1.SchemaChanged
+	98,  // 112: meridian.v1.Operations.DropIndex:output_type -> meridian.v1.SchemaChanged
+	102, // 113: meridian.v1.Operations.ListIndexes:output_type -> meridian.v1.ListIndexesResponse
+	105, // 114: meridian.v1.Operations.ReclaimBounded:output_type -> meridian.v1.ReclaimBoundedResponse
+	46,  // 115: meridian.v1.Operations.GetTableSettings:output_type -> meridian.v1.TableSettingsResponse
+	46,  // 116: meridian.v1.Operations.AlterTableSettings:output_type -> meridian.v1.TableSettingsResponse
+	107, // 117: meridian.v1.Operations.ListConflicts:output_type -> meridian.v1.ListConflictsResponse
+	111, // 118: meridian.v1.Operations.ResolveConflict:output_type -> meridian.v1.ResolveConflictResponse
+	113, // 119: meridian.v1.Operations.NodeConflicts:output_type -> meridian.v1.NodeConflictsResponse
+	48,  // 120: meridian.v1.Operations.DropKeyspace:output_type -> meridian.v1.DropKeyspaceResponse
+	54,  // 121: meridian.v1.Operations.SetResidency:output_type -> meridian.v1.ResidencyResponse
+	54,  // 122: meridian.v1.Operations.GetResidency:output_type -> meridian.v1.ResidencyResponse
+	57,  // 123: meridian.v1.Operations.AwaitReplication:output_type -> meridian.v1.AwaitReplicationResponse
+	60,  // 124: meridian.v1.Operations.GetReplicaLags:output_type -> meridian.v1.GetReplicaLagsResponse
+	64,  // 125: meridian.v1.Operations.GetHints:output_type -> meridian.v1.HintsResponse
+	64,  // 126: meridian.v1.Operations.PauseHints:output_type -> meridian.v1.HintsResponse
+	64,  // 127: meridian.v1.Operations.ResumeHints:output_type -> meridian.v1.HintsResponse
+	51,  // 128: meridian.v1.Operations.GetRates:output_type -> meridian.v1.RatesResponse
+	51,  // 129: meridian.v1.Operations.SetRates:output_type -> meridian.v1.RatesResponse
+	76,  // 130: meridian.v1.Operations.GetVnodes:output_type -> meridian.v1.GetVnodesResponse
+	78,  // 131: meridian.v1.Operations.SplitVnodes:output_type -> meridian.v1.SplitVnodesResponse
+	74,  // 132: meridian.v1.Operations.Flush:output_type -> meridian.v1.FlushResponse
+	80,  // 133: meridian.v1.Operations.Compact:output_type -> meridian.v1.CompactResponse
+	66,  // 134: meridian.v1.Operations.CacheStats:output_type -> meridian.v1.CacheStatsResponse
+	70,  // 135: meridian.v1.Operations.InvalidateCache:output_type -> meridian.v1.InvalidateCacheResponse
+	72,  // 136: meridian.v1.Operations.WarmCache:output_type -> meridian.v1.WarmCacheResponse
+	82,  // 137: meridian.v1.Operations.PrepareExport:output_type -> meridian.v1.PrepareExportResponse
+	92,  // 138: meridian.v1.Operations.ExportRows:output_type -> meridian.v1.ExportRowsResponse
+	86,  // 139: meridian.v1.Operations.ListChanges:output_type -> meridian.v1.ListChangesResponse
+	89,  // 140: meridian.v1.Operations.GetTableActivity:output_type -> meridian.v1.GetTableActivityResponse
+	91,  // 141: meridian.v1.Operations.RunBackupTask:output_type -> meridian.v1.RunBackupTaskResponse
+	18,  // 142: meridian.v1.Operations.ReportBackup:output_type -> meridian.v1.ReportBackupResponse
+	94,  // 143: meridian.v1.Operations.ExportModule:output_type -> meridian.v1.ExportModuleResponse
+	96,  // 144: meridian.v1.Operations.ImportRows:output_type -> meridian.v1.ImportRowsResponse
+	115, // 145: meridian.v1.Operations.ExportDiscarded:output_type -> meridian.v1.ExportDiscardedResponse
+	96,  // 146: meridian.v1.Operations.ImportDiscarded:output_type -> meridian.v1.ImportRowsResponse
+	94,  // [94:147] is the sub-list for method output_type
+	41,  // [41:94] is the sub-list for method input_type
+	41,  // [41:41] is the sub-list for extension type_name
+	41,  // [41:41] is the sub-list for extension extendee
+	0,   // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_meridian_v1_operations_proto_init() }
@@ -8731,21 +8494,21 @@ func file_meridian_v1_operations_proto_init() {
 	file_meridian_v1_operations_proto_msgTypes[36].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[58].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[59].OneofWrappers = []any{}
-	file_meridian_v1_operations_proto_msgTypes[100].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[97].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[104].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[105].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[106].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[107].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[108].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[109].OneofWrappers = []any{}
-	file_meridian_v1_operations_proto_msgTypes[110].OneofWrappers = []any{}
-	file_meridian_v1_operations_proto_msgTypes[111].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[112].OneofWrappers = []any{}
-	file_meridian_v1_operations_proto_msgTypes[115].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meridian_v1_operations_proto_rawDesc), len(file_meridian_v1_operations_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   130,
+			NumMessages:   127,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -76,7 +76,6 @@ const (
 	Operations_ImportRows_FullMethodName         = "/meridian.v1.Operations/ImportRows"
 	Operations_ExportDiscarded_FullMethodName    = "/meridian.v1.Operations/ExportDiscarded"
 	Operations_ImportDiscarded_FullMethodName    = "/meridian.v1.Operations/ImportDiscarded"
-	Operations_ConvertSerial_FullMethodName      = "/meridian.v1.Operations/ConvertSerial"
 )
 
 // OperationsClient is the client API for Operations service.
@@ -195,9 +194,6 @@ type OperationsClient interface {
 	ExportDiscarded(ctx context.Context, in *ExportDiscardedRequest, opts ...grpc.CallOption) (*ExportDiscardedResponse, error)
 	// Adds such writes to those of a table, as unresolved. A request can be repeated.
 	ImportDiscarded(ctx context.Context, in *ImportDiscardedRequest, opts ...grpc.CallOption) (*ImportRowsResponse, error)
-	// One step of moving a table's separate SERIAL values from one node's registers into the rows.
-	// `meridian table alter --convert-serial` runs the steps on all nodes.
-	ConvertSerial(ctx context.Context, in *ConvertSerialRequest, opts ...grpc.CallOption) (*ConvertSerialResponse, error)
 }
 
 type operationsClient struct {
@@ -738,16 +734,6 @@ func (c *operationsClient) ImportDiscarded(ctx context.Context, in *ImportDiscar
 	return out, nil
 }
 
-func (c *operationsClient) ConvertSerial(ctx context.Context, in *ConvertSerialRequest, opts ...grpc.CallOption) (*ConvertSerialResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ConvertSerialResponse)
-	err := c.cc.Invoke(ctx, Operations_ConvertSerial_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // OperationsServer is the server API for Operations service.
 // All implementations must embed UnimplementedOperationsServer
 // for forward compatibility.
@@ -864,9 +850,6 @@ type OperationsServer interface {
 	ExportDiscarded(context.Context, *ExportDiscardedRequest) (*ExportDiscardedResponse, error)
 	// Adds such writes to those of a table, as unresolved. A request can be repeated.
 	ImportDiscarded(context.Context, *ImportDiscardedRequest) (*ImportRowsResponse, error)
-	// One step of moving a table's separate SERIAL values from one node's registers into the rows.
-	// `meridian table alter --convert-serial` runs the steps on all nodes.
-	ConvertSerial(context.Context, *ConvertSerialRequest) (*ConvertSerialResponse, error)
 	mustEmbedUnimplementedOperationsServer()
 }
 
@@ -1035,9 +1018,6 @@ func (UnimplementedOperationsServer) ExportDiscarded(context.Context, *ExportDis
 }
 func (UnimplementedOperationsServer) ImportDiscarded(context.Context, *ImportDiscardedRequest) (*ImportRowsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportDiscarded not implemented")
-}
-func (UnimplementedOperationsServer) ConvertSerial(context.Context, *ConvertSerialRequest) (*ConvertSerialResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ConvertSerial not implemented")
 }
 func (UnimplementedOperationsServer) mustEmbedUnimplementedOperationsServer() {}
 func (UnimplementedOperationsServer) testEmbeddedByValue()                    {}
@@ -2014,24 +1994,6 @@ func _Operations_ImportDiscarded_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Operations_ConvertSerial_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ConvertSerialRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(OperationsServer).ConvertSerial(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Operations_ConvertSerial_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(OperationsServer).ConvertSerial(ctx, req.(*ConvertSerialRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Operations_ServiceDesc is the grpc.ServiceDesc for Operations service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2250,10 +2212,6 @@ var Operations_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ImportDiscarded",
 			Handler:    _Operations_ImportDiscarded_Handler,
-		},
-		{
-			MethodName: "ConvertSerial",
-			Handler:    _Operations_ConvertSerial_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

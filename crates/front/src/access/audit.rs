@@ -9,8 +9,8 @@ use meridian_service::{
 use meridian_types::RequestId;
 use meridian_wire::operations::{
     AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
-    ConvertSerialRequest, CreateIndexRequest, CreateSortedTableRequest, CreateTokenRequest,
-    CreateUserRequest, DropIndexRequest, DropUserRequest, InvalidateCacheRequest, LimitUserRequest,
+    CreateIndexRequest, CreateSortedTableRequest, CreateTokenRequest, CreateUserRequest,
+    DropIndexRequest, DropUserRequest, InvalidateCacheRequest, LimitUserRequest,
     ReclaimBoundedRequest, RevokeTokenRequest, SetResidencyRequest, SplitVnodesRequest,
     WarmCacheRequest,
 };
@@ -171,7 +171,6 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
         }
         ReclaimBoundedRequest::NAME => decode(call).map(|it: ReclaimBoundedRequest| it.table),
         CompactRequest::NAME => decode(call).map(|it: CompactRequest| it.table),
-        ConvertSerialRequest::NAME => decode(call).map(|it: ConvertSerialRequest| it.table),
         _ => None,
     }
 }

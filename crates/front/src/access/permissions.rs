@@ -25,7 +25,6 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("AwaitReplication", Permission::Login),
     ("CacheStats", Permission::Monitor),
     ("Compact", Permission::CLUSTER_ADMIN),
-    ("ConvertSerial", Permission::CLUSTER_ADMIN),
     ("CreateIndex", Permission::CLUSTER_ADMIN),
     ("CreateSortedTable", Permission::CLUSTER_ADMIN),
     ("CreateToken", Permission::CLUSTER_ADMIN),

@@ -11,7 +11,6 @@ mod collections;
 mod config;
 mod confirm;
 pub(crate) mod connect;
-mod convert;
 pub(crate) mod credentials;
 mod data;
 mod doctor;

@@ -61,7 +61,6 @@ mod tests {
             ("table create a.b --policy", "lww", "LWW"),
             ("table create a.b --policy", "merge:max", "MERGE:max"),
             ("table alter a.b --ttl", "never", "Never"),
-            ("table alter a.b --convert-serial --keep", "serial", "SERIAL"),
             ("export a.b --replicas", "local-quorum", "LOCAL_QUORUM"),
             ("bench --protocol", "grpc", "gRPC"),
         ] {

@@ -165,13 +165,8 @@ impl<'a> KeyMove<'a> {
                 }
             }
             let delete = source.guarded(from, guard, vec![source.target().delete(from.clone())]);
-            match source.caller()?.transact_all(vec![delete, write]).await {
-                // The table keeps its serial values outside its rows.
-                Err(RequestError::InvalidArgument {
-                    what: RequestError::BEFORE_UPGRADE, ..
-                }) => {}
-                parts => return Ok(parts?.iter().all(|it| it.results.is_some()).then_some(true)),
-            }
+            let parts = source.caller()?.transact_all(vec![delete, write]).await?;
+            return Ok(parts.iter().all(|it| it.results.is_some()).then_some(true));
         }
         Box::pin(self.copy_then_delete(contents, guard, attempts)).await
     }

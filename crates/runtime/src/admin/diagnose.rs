@@ -9,15 +9,18 @@ use meridian_service::{
     Aspect, CallContext, ChangeLayout, Diagnose, Diagnosis, Finding, LayoutProgress, LayoutView,
     NodeFacts, Outcome, Request, RequestError, Severity,
 };
+use meridian_store::Store;
 use meridian_types::Millis;
 
 use super::describe_failure;
 use super::health::HealthMonitor;
 use super::layout::LayoutAdmin;
 use super::racks::rack_findings;
+use super::serial_conversion::conversion_findings;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, spawner};
 use crate::net::{Rpc, handshake_findings, tls_findings};
+use crate::paxos::TableModes;
 use crate::read::RowReader;
 
 /// The clock offset, in milliseconds, above which `doctor` warns. LWW tables depend on clocks, and
@@ -27,8 +30,10 @@ const CLOCK_OFF_MS: u64 = 500;
 /// Collects the findings of all nodes.
 pub(crate) struct Diagnostics {
     pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Arc<Rpc>,
+    pub(crate) modes: Arc<TableModes>,
     pub(crate) monitor: Arc<HealthMonitor>,
     pub(crate) layout_admin: Arc<LayoutAdmin>,
     pub(crate) row_reader: Arc<RowReader>,
@@ -125,6 +130,8 @@ impl Diagnostics {
         tls.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
         let merges = self.row_reader.failures.findings(self.env.now());
         merges.into_iter().for_each(|finding| diagnosis.find(me, finding));
+        let conversions = conversion_findings(&self.store.catalog(), &self.modes);
+        conversions.into_iter().for_each(|finding| diagnosis.find(me, finding));
         self.not_joined().into_iter().for_each(|finding| diagnosis.find(me, finding));
         diagnosis
     }

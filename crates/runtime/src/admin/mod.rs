@@ -27,6 +27,7 @@ mod repair;
 mod replication_wait;
 mod routes;
 mod schema;
+mod serial_conversion;
 mod spread;
 mod status;
 mod streams;

@@ -42,12 +42,12 @@ use crate::repair::{
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
-    AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
-    Folder, Follower, HoldResolver, Homes, IntentCalls, Intents, LeaderRouter, Leadership,
-    LedWrites, LoggedWrites, LongContexts, Offers, PartialContexts, PendingWrites, Planner, Prober,
-    PutContexts, Receipts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches,
-    SerialOps, SerialUpkeep, SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator,
-    WriteCoordinator,
+    AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher,
+    DisplacedValues, Drain, Folder, Follower, HoldResolver, Homes, IntentCalls, Intents,
+    LeaderRouter, Leadership, LedWrites, LoggedWrites, LongContexts, Offers, PartialContexts,
+    PendingWrites, Planner, Prober, PutContexts, Receipts, ReplicatedParts, RequestPath,
+    RowEvaluator, Sequencer, SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, StagedBatches,
+    Stager, Summariser, Surveyor, Validator, WriteCoordinator,
 };
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
@@ -274,7 +274,7 @@ impl Subsystems {
             reconfiguration merger migration });
         let catalog_server = build!(CatalogServer { env store rpc catalog_sync merger });
 
-        let resolver = build!(Resolver: env cluster);
+        let resolver = build!(Resolver: env);
         let surveyor = build!(Surveyor { env store cluster rpc completeness; durable_surveys });
         let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
             merger surveyor; tasks });
@@ -284,7 +284,7 @@ impl Subsystems {
         let claims = build!(Claims { env proposer holds = hold_resolver });
         let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims
-            receipts; queues contention syncs });
+            receipts; displaced queues contention syncs });
         let sibling_caps = build!(SiblingCaps { env store hints row_reader folder; tracker });
         let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
             row_reader });
@@ -301,7 +301,7 @@ impl Subsystems {
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
         let partial = build!(PartialContexts { env store replica resolver read_coordinator });
-        let long = build!(LongContexts { cluster resolver direct });
+        let long = build!(LongContexts { resolver direct });
         let committer =
             build!(Committer { drain folder partial long direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
@@ -313,8 +313,6 @@ impl Subsystems {
         let disk = Arc::clone(&replica.disk);
         let path = build!(RequestPath { env cluster load resolver planner validator dispatcher
             atomic completeness pending disk });
-        let serial_upkeep = build!(SerialUpkeep { registers health reconfiguration serial reads
-            dispatcher });
         let importer = build!(Importer { env store cluster rpc load replica modes write_coordinator
             path evaluator leadership; receipts });
         let starts = Arc::new(Starts::record(&store, env.wall()));
@@ -338,6 +336,10 @@ impl Subsystems {
             completeness verifier streams });
         let schema = build!(Schema { env store cluster rpc load catalog_sync acceptor proposer
             topology_changes });
+        let displaced = build!(DisplacedValues { dispatcher schema });
+        serial.displaced.get_or_init(|| Arc::downgrade(&displaced));
+        let serial_upkeep = build!(SerialUpkeep { registers health reconfiguration serial
+            displaced });
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
         let users = Arc::new(users);
         let user_admin = build!(UserAdmin { env replica = users; hashing author });
@@ -347,11 +349,11 @@ impl Subsystems {
             topology_changes replication migration schema hot_spots completeness });
         let repair_admin = build!(RepairAdmin { env store cluster rpc replica rebuild_state verifier
             migration resolver });
-        let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin row_reader });
+        let diagnostics = build!(Diagnostics { env store cluster rpc modes monitor layout_admin
+            row_reader });
         let maintenance = build!(Maintenance { env store health cluster; compactions });
         let settings_admin = build!(SettingsAdmin { store cluster schema });
-        let import_admin =
-            build!(ImportAdmin { env store cluster schema importer; changing attempted });
+        let import_admin = build!(ImportAdmin { env store schema importer; changing attempted });
         let index_admin = build!(IndexAdmin { env store cluster rpc schema });
         let keyspace_admin = build!(KeyspaceAdmin { env store cluster schema });
         let hint_admin = build!(HintAdmin { env cluster hints handoff pause });
@@ -426,8 +428,7 @@ impl Subsystems {
             .with_bulk(&backups, BackupAdmin::run_task)
             .with_bulk(&backups, BackupAdmin::report)
             .with(&exporter, Exporter::module)
-            .with_bulk(&import_admin, ImportAdmin::rows)
-            .with(&serial_upkeep, SerialUpkeep::convert);
+            .with_bulk(&import_admin, ImportAdmin::rows);
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router { path status schema functions = function_admin hot_spots
             layouts = layout_admin repair = repair_admin diagnostics });

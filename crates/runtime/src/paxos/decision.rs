@@ -10,7 +10,7 @@ use meridian_types::{Hlc, NodeId, WriteId};
 
 use super::Claim;
 
-/// Version 1 is a [`Cell`](super::Cell).
+/// Version 1 is a [separate value](super::separate_value).
 const VERSION: u8 = 2;
 
 /// Version 2 followed by fences and a claim. A value without either keeps version 2.
@@ -57,6 +57,12 @@ impl DecidedWrite {
 
     pub(crate) fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
         self.deltas.iter().map(|(_, delta)| delta.entry.dot)
+    }
+
+    /// The timestamp of the value that the deltas write.
+    pub(crate) fn value_stamp(&self) -> Option<Hlc> {
+        // The name of a typed key's head row is a prefix of that of its value.
+        self.deltas.iter().max_by_key(|(name, _)| name.len()).map(|(_, delta)| delta.entry.stamp)
     }
 
     /// The timestamp of a recent write.

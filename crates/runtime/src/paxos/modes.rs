@@ -1,9 +1,10 @@
-//! Which tables keep their SERIAL values separate from their rows, as the first release did.
+//! Which tables may still have separate SERIAL values, as the first release stored them.
 //!
-//! A node marks a table when it holds such a value, and gossips its marks. A mark decides only for
-//! keys whose register is unused: a used register's format shows how its key is stored.
+//! A node marks a table when it holds such a value, and gossips its marks and its progress in
+//! converting them. A node of 0.1.3 creates separate values while it has a table's first mark, so a
+//! mark rises only when no such node is left.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_gossip::Gossip;
@@ -12,11 +13,13 @@ use meridian_service::RequestError;
 use meridian_store::{RegisterError, Registers};
 use meridian_types::{NodeId, TableId};
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 use super::decision::is_separate;
 use super::key::OF_THE_VNODE;
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
+use crate::net::operation_failed;
 
 /// The gossip keys, enough for the most tables that a cluster can have. A value has eight hexadecimal
 /// digits of a table ID and one of a mode per mark. The first key is always published, and last.
@@ -33,6 +36,9 @@ const FACTS: [&str; 10] = [
     "serial-tables-9",
 ];
 
+/// The gossip key of a node's [`Progress`].
+const PROGRESS_FACT: &str = "serial-conversion";
+
 const MARK_CHARS: usize = 9;
 
 /// The number of marks that fit into a gossip value.
@@ -43,9 +49,9 @@ pub(crate) const SCAN_BYTES: usize = 1 << 20;
 
 /// A table's mark. The higher one wins. Do not renumber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Mode {
+enum Mode {
     Separate = 1,
-    /// Unused registers are no longer separate.
+    /// A manual conversion of an earlier release was interrupted.
     Converting = 2,
     Converted = 3,
 }
@@ -57,6 +63,15 @@ impl Mode {
     }
 }
 
+/// How far a node is with the separate values among its own votes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    /// The node runs 0.1.3, or knows no unconverted table yet.
+    Unknown,
+    Running,
+    Done,
+}
+
 /// The marks that this node knows.
 pub(crate) struct TableModes {
     env: Arc<Env>,
@@ -65,7 +80,8 @@ pub(crate) struct TableModes {
     cluster: Arc<ClusterView>,
     marks: RwLock<BTreeMap<TableId, Mode>>,
     /// The peers whose marks have arrived.
-    heard: RwLock<BTreeSet<NodeId>>,
+    heard: RwLock<BTreeMap<NodeId, Progress>>,
+    marked: Notify,
 }
 
 impl TableModes {
@@ -75,23 +91,23 @@ impl TableModes {
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
     ) -> Self {
-        let (marks, heard) = <_>::default();
-        let this = Self { marks, heard, env, registers, health, cluster };
+        let (marks, heard, marked) = <_>::default();
+        let this = Self { marks, heard, marked, env, registers, health, cluster };
         this.health.check(this.load());
         this
     }
 
     /// Refuses a table whose SERIAL values are not in its rows.
     pub(crate) fn check_converted(&self, table: &TableRef) -> Result<(), RequestError> {
-        if self.of(table.def.id).is_none_or(|mode| mode == Mode::Converted) {
+        if !self.is_unconverted(table.def.id) {
             return Ok(());
         }
-        let name = &table.def.name;
         let why = format!(
-            "{name} keeps SERIAL values outside its rows, as early 0.1.0 did; run `meridian \
-             table alter {name} --convert-serial` first"
+            "{} is converting its serial values of early 0.1.0; retry when `meridian doctor` no \
+             longer reports that",
+            table.def.name
         );
-        Err(RequestError::InvalidArgument { what: "table", why })
+        Err(operation_failed(why, false))
     }
 
     /// Loads the marks. The first start with votes of the first release derives them from those.
@@ -122,15 +138,50 @@ impl TableModes {
         Ok(())
     }
 
-    pub(crate) fn of(&self, table: TableId) -> Option<Mode> {
-        self.marks.read().get(&table).copied()
+    pub(crate) fn is_unconverted(&self, table: TableId) -> bool {
+        self.marks.read().get(&table).is_some_and(|mode| *mode < Mode::Converted)
+    }
+
+    fn unconverted(&self) -> Vec<TableId> {
+        let marks = self.marks.read();
+        marks.iter().filter(|(_, mode)| **mode < Mode::Converted).map(|(table, _)| *table).collect()
+    }
+
+    /// Returns once a table is unconverted.
+    pub(crate) async fn await_unconverted(&self) {
+        while self.unconverted().is_empty() {
+            self.marked.notified().await;
+        }
+    }
+
+    /// Tells the peers how far this node is.
+    pub(crate) fn report(&self, progress: Progress) {
+        let value = if progress == Progress::Done { "done" } else { "running" }.to_owned();
+        self.env.control().tell(ControlEvent::Tell { fact: PROGRESS_FACT, value });
+    }
+
+    /// The names of the peers that have not come this far.
+    pub(crate) fn peers_before(&self, progress: Progress) -> Vec<&str> {
+        let heard = self.heard.read();
+        let peers = self.cluster.others().map(|peer| peer.id);
+        let behind = peers.filter(|node| heard.get(node).is_none_or(|it| *it < progress));
+        behind.map(|node| self.cluster.name_of(node)).collect()
+    }
+
+    /// Marks all tables as converted if the peers are done, as this node must be. May wait for the
+    /// disk.
+    pub(crate) fn finish_if_all_are_done(&self) -> Result<(), RegisterError> {
+        if !self.peers_before(Progress::Done).is_empty() {
+            return Ok(());
+        }
+        self.unconverted().into_iter().try_for_each(|table| self.mark(table, Mode::Converted))
     }
 
     /// Whether this node has the marks of those nodes that are reachable.
     pub(crate) fn has_heard(&self, nodes: &[NodeId]) -> bool {
         let heard = self.heard.read();
         let is_open = |node: &NodeId| *node != self.env.id() && self.cluster.is_alive(*node);
-        nodes.iter().all(|node| heard.contains(node) || !is_open(node))
+        nodes.iter().all(|node| heard.contains_key(node) || !is_open(node))
     }
 
     /// Marks the table of a vote for a separate value. May wait for the disk.
@@ -142,7 +193,7 @@ impl TableModes {
     }
 
     /// Raises a table's mark. May wait for the disk.
-    pub(crate) fn mark(&self, table: TableId, mode: Mode) -> Result<(), RegisterError> {
+    fn mark(&self, table: TableId, mode: Mode) -> Result<(), RegisterError> {
         if self.is_news(table, mode) {
             self.registers.mark_table(table, mode as u8)?;
             self.adopt(&[(table, mode)]);
@@ -166,7 +217,12 @@ impl TableModes {
                 this.health.check(news.iter().try_for_each(store));
             });
         }
-        self.heard.write().extend(peers);
+        let progress = |node| match gossip.fact(node, PROGRESS_FACT).map(|it| &it[..]) {
+            Some(b"done") => Progress::Done,
+            Some(_) => Progress::Running,
+            None => Progress::Unknown,
+        };
+        self.heard.write().extend(peers.into_iter().map(|node| (node, progress(node))));
     }
 
     fn adopt(&self, news: &[(TableId, Mode)]) {
@@ -183,6 +239,10 @@ impl TableModes {
     }
 
     fn publish(&self) {
+        if !self.unconverted().is_empty() {
+            self.report(Progress::Running);
+            self.marked.notify_one();
+        }
         // The lock orders concurrent publications.
         let marks = self.marks.write();
         let marks = marks.iter().filter(|(table, _)| **table != OF_THE_VNODE);

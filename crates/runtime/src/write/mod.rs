@@ -76,10 +76,11 @@ pub(crate) use folding::{Folder, Summariser};
 pub(crate) use group::Group;
 pub(crate) use long_contexts::LongContexts;
 pub(crate) use order::{
-    BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, Homes, IntentCalls,
-    Intents, LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers, PendingWrites, Prober,
-    Receipts, ReplicatedParts, Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn,
-    Work, quorum_of, refused, scope_of, undecided, unreplicated,
+    BatchCoordinator, Batchlog, Claims, DirectWrites, DisplacedValues, Follower, HoldResolver,
+    Homes, IntentCalls, Intents, LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers,
+    PendingWrites, Prober, Receipts, ReplicatedParts, Sequencer, SerialOps, SerialUpkeep,
+    StagedBatches, Stager, TableCreator, Turn, Work, companion_of, quorum_of, refused, scope_of,
+    undecided, unreplicated,
 };
 pub(crate) use partial_contexts::PartialContexts;
 pub(crate) use plan::{Planner, is_serial_assignment, only_command};

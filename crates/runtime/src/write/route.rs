@@ -19,7 +19,7 @@ use super::plan::{Plan, Step, Strategy};
 use super::scope::{Origin, Scope};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
-use crate::command::{Action, Reply, Resolver, ValueCommand};
+use crate::command::{Action, Reply, Resolver, ValueCommand, ValueReply};
 use crate::coordinate::{Candidates, OpenSession, ReplicaAttempt, fail_over, read_level};
 use crate::env::Env;
 use crate::load::{Budget, interruption};
@@ -154,22 +154,22 @@ impl Dispatcher {
         follow_session(command.action.writes()).await.map(|()| reply)
     }
 
-    /// Writes a key's rows through Paxos, although the key still has a separate serial value.
+    /// Runs a serial command in a round of its key, without converting the key first.
     pub(crate) async fn propose(
         &self,
         budget: Budget,
-        (table, vnode): (&Arc<TableRef>, VnodeId),
+        table: &Arc<TableRef>,
         command: ValueCommand,
-    ) -> Result<(), RequestError> {
+    ) -> Result<ValueReply, RequestError> {
         let task = Task {
             table,
-            vnode,
+            vnode: self.serial.store.vnode_of(&command.key),
             write_id: command.write_id,
             strategy: &Strategy::Paxos(Cow::Owned(command)),
             home: None,
         };
         let scope = Scope { budget, origin: &Origin::CLIENT, session: None };
-        Box::pin(self.execute(scope, task)).await.map(drop)
+        Box::pin(self.execute(scope, task)).await?.into_value()
     }
 
     /// A write-behind delete reports what a read at ONE finds, and does not depend on that read.

@@ -12,12 +12,12 @@ use meridian_crdt::ContextToken;
 use meridian_service::RequestError;
 use meridian_types::BatchId;
 
-use super::order::{Claims, Precondition, SerialOps, Target};
+use super::order::{Claims, Precondition, SerialOps, Target, refused};
 use super::plan::Planner;
 use super::route::Dispatcher;
 use super::scope::{Origin, Scope};
 use crate::command::{Action, Command, ValueCommand};
-use crate::env::{Env, invalid};
+use crate::env::Env;
 use crate::load::Budget;
 use crate::paxos::Claim;
 
@@ -60,9 +60,8 @@ impl SerialBatches {
             }
             _ => (write.into_transaction(), version_of(context)),
         };
-        let version = version.ok_or_else(|| {
-            invalid(RequestError::BEFORE_UPGRADE, "a context has no version; convert the table")
-        })?;
+        let why = "a context dates from before the key's conversion; read the key again";
+        let version = version.ok_or_else(|| refused(read.level, why))?;
         part.consistency = target.quorum();
         Ok((Command::Program(part), SerialGuard { target, read, version }))
     }
@@ -114,7 +113,7 @@ impl SerialBatches {
     }
 }
 
-/// A value that is separate from the key's rows has no version.
+/// The context of a separate value has no version.
 fn version_of(context: Option<Bytes>) -> Option<u64> {
     ContextToken::split_version(&context?).map(|(version, _)| version)
 }

@@ -47,6 +47,7 @@ mod retries;
 mod scans;
 mod selections;
 mod serial;
+mod serial_conversion;
 mod serial_latency;
 mod serial_owners;
 mod serial_rows;

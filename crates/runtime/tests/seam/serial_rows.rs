@@ -1,15 +1,11 @@
 //! A key has one value at serial and ordinary levels, under every conflict policy.
 
-use std::collections::BTreeSet;
-
 use futures::future::join_all;
 use meridian_coordinator::message::ReplicaRequest;
 use meridian_service::{
     Condition, CreateTable, Delete, GetOutcome, Program, PutOutcome, Scan, Touch, Transaction,
 };
 use meridian_types::{ConflictPolicy, Millis, OnMergeFault, TableMerge, WriteId};
-
-use meridian_wire::operations::{AdminOperation, ConvertSerialRequest, ConvertSerialResponse};
 
 use super::evaluation::transact;
 use super::serial::done;
@@ -18,13 +14,13 @@ use super::*;
 use ConsistencyLevel::{All, LocalQuorum, LocalSerial, One, Quorum, Serial};
 
 /// A table of a cluster.
-struct Table<'a> {
-    cluster: &'a Cluster,
-    name: TableName,
+pub(super) struct Table<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) name: TableName,
 }
 
 impl Cluster {
-    fn table_of_each_policy(&self) -> [Table<'_>; 4] {
+    pub(super) fn table_of_each_policy(&self) -> [Table<'_>; 4] {
         use ConflictPolicy::{Lww, Siblings, Typed};
         let merge = TableMerge { function: "joined".to_owned(), on_fault: OnMergeFault::Error };
         let kinds = [
@@ -54,12 +50,12 @@ impl Cluster {
 }
 
 impl Table<'_> {
-    fn put(&self, key: &str, value: &str, level: ConsistencyLevel) -> Put {
+    pub(super) fn put(&self, key: &str, value: &str, level: ConsistencyLevel) -> Put {
         let Request::Put(put) = put(key, value, level) else { unreachable!() };
         Put { table: self.name.clone(), with_context: true, ..put }
     }
 
-    fn write(&self, node: u32, put: Put) -> PutOutcome {
+    pub(super) fn write(&self, node: u32, put: Put) -> PutOutcome {
         done(self.cluster.ask(node, Request::Put(put)).unwrap())
     }
 
@@ -75,12 +71,23 @@ impl Table<'_> {
         self.write(2, put)
     }
 
-    fn create(&self, node: u32, key: &str, value: &str, level: ConsistencyLevel) -> bool {
+    pub(super) fn create(
+        &self,
+        node: u32,
+        key: &str,
+        value: &str,
+        level: ConsistencyLevel,
+    ) -> bool {
         let put = Put { condition: Some(Condition::Absent), ..self.put(key, value, level) };
         self.write(node, put).applied
     }
 
-    fn delete(&self, key: &str, consistency: ConsistencyLevel, context: Option<Bytes>) -> bool {
+    pub(super) fn delete(
+        &self,
+        key: &str,
+        consistency: ConsistencyLevel,
+        context: Option<Bytes>,
+    ) -> bool {
         let (table, key) = (self.name.clone(), key.to_owned().into());
         let delete =
             Delete { table, key, context, write_id: None, consistency, report_existed: false };
@@ -97,7 +104,7 @@ impl Table<'_> {
     }
 
     #[track_caller]
-    fn shows(&self, node: u32, key: &str, level: ConsistencyLevel, expected: &[&str]) {
+    pub(super) fn shows(&self, node: u32, key: &str, level: ConsistencyLevel, expected: &[&str]) {
         let values = self.read(node, key, level).values.into_iter().map(|read| read.value);
         assert_eq!(values.collect::<Vec<_>>(), expected, "{key} of {} at {level}", self.name);
     }
@@ -109,30 +116,6 @@ impl Table<'_> {
             panic!("a scan answers a scan");
         };
         page.rows.len()
-    }
-}
-
-impl Table<'_> {
-    /// Runs one step of a conversion on every node, and returns the keys that conflict.
-    fn convert(&self, step: &str, keep: &str) -> Result<BTreeSet<String>, RequestError> {
-        let mut conflicts = BTreeSet::new();
-        for node in self.cluster.nodes.values() {
-            let (table, step, keep) = (self.name.to_string(), step.to_owned(), keep.to_owned());
-            let mut request = ConvertSerialRequest { table, step, keep, cursor: String::new() };
-            loop {
-                let (node, call) = (Arc::clone(node), request.to_call(None));
-                let (id, timeout) = (RequestId(Uuid::nil()), Duration::from_secs(5));
-                let run = async move { node.admin(CallContext { id, timeout }, call).await };
-                let done: ConvertSerialResponse =
-                    ConvertSerialRequest::decode_response(self.cluster.world.run(run)?).unwrap();
-                conflicts.extend(done.conflicts.into_iter().map(|conflict| conflict.key));
-                request.cursor = done.cursor;
-                if request.cursor.is_empty() {
-                    break;
-                }
-            }
-        }
-        Ok(conflicts)
     }
 }
 
@@ -374,45 +357,6 @@ fn registers_of_idle_keys_and_dropped_tables_are_removed() {
         assert!(!table.create(2, "kept", "w", Serial) && table.create(2, "gone", "w", Serial));
     }
     assert!(lww.swap("kept", "w", Serial, seen).applied);
-}
-
-#[test]
-fn separate_values_stay_until_their_table_is_converted() {
-    let mut cluster = two_dcs();
-    let names = cluster.table_of_each_policy().map(|table| table.name);
-    // One node holds the mark that a vote of the first release leaves, and gossips it.
-    let catalog = cluster.nodes[&NodeId(1)].store().catalog();
-    cluster.stop(NodeId(1));
-    let registers = Registers::in_memory(&cluster.disks[&NodeId(1)].1, Incarnation(1)).unwrap();
-    names.iter().for_each(|name| registers.mark_table(catalog.table(name).unwrap().id, 1).unwrap());
-    cluster.start(NodeId(1), 1);
-    cluster.world.pass(10_000);
-    for (name, keep) in names.into_iter().zip(["serial", "plain", "plain", "serial"]) {
-        let table = Table { cluster: &cluster, name };
-        table.write(2, table.put("both", "plain", All));
-        table.write(2, table.put("deleted", "plain", All));
-        for (key, level) in [("both", Serial), ("deleted", Serial), ("local", LocalSerial)] {
-            assert!(table.create(6, key, "serial", level), "{key} of {}", table.name);
-        }
-        assert!(table.delete("deleted", Serial, None));
-        table.shows(3, "local", All, &[]);
-
-        let conflicts = Ok(BTreeSet::from(["both".to_owned()]));
-        assert_eq!(table.convert("check", keep), conflicts);
-        table.shows(3, "local", All, &[]);
-        assert_eq!(table.convert("convert", ""), conflicts);
-        table.shows(4, "both", Serial, &["serial"]);
-        table.shows(4, "both", All, &["plain"]);
-        assert_eq!(table.convert("convert", keep), conflicts);
-        table.convert("finish", "").unwrap();
-        assert!(table.create(1, "new", "serial", Serial));
-        for (key, value) in
-            [("both", keep), ("deleted", "plain"), ("local", "serial"), ("new", "serial")]
-        {
-            table.shows(1, key, All, &[value]);
-            table.shows(5, key, Serial, &[value]);
-        }
-    }
 }
 
 #[test]

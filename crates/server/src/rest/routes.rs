@@ -74,7 +74,6 @@ fn operations() -> Vec<Route> {
         Route::operation::<v1::ReportBackupRequest>(Method::POST, "/v1/backup-report"),
         Route::operation::<v1::ExportModuleRequest>(Method::POST, "/v1/export-module"),
         Route::operation::<v1::ImportRowsRequest>(Method::POST, "/v1/import-rows"),
-        Route::operation::<v1::ConvertSerialRequest>(Method::POST, "/v1/convert-serial"),
         Route::operation::<v1::GetTableSettingsRequest>(Method::POST, "/v1/table-settings"),
         Route::operation::<v1::AlterTableSettingsRequest>(Method::POST, "/v1/table-settings/alter"),
         Route::operation::<v1::CreateSortedTableRequest>(Method::POST, "/v1/sorted-tables"),

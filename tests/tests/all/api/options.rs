@@ -17,10 +17,6 @@ fn options(operation: &Value) -> BTreeSet<(&str, &str)> {
     all.filter(|it| it.0 != "path" && !["timeout", "Meridian-Request-Id"].contains(&it.1)).collect()
 }
 
-/// Parameters that a client may add to every request.
-const COMMON: [&str; 9] =
-    ["consistency", "ttl", "expires", "cursor", "limit", "prefix", "values", "if_exists", "as"];
-
 /// Headers that middleware may add to every request.
 const MIDDLEWARE: &str = "Idempotency-Key: 01890a5d-ac96-774b-bcce-b302099a8058\r\n\
                           Meridian-Session: new\r\nMeridian-Tenant: shop";
@@ -30,7 +26,7 @@ async fn every_route_ignores_harmless_headers_and_refuses_foreign_parameters() {
     let (_cluster, node) = start().await;
     let api = Api::new(&node);
     let mut foreign: BTreeSet<_> = api.operations().flat_map(|it| options(it.2)).collect();
-    foreign.retain(|(place, name)| *place == "query" && !COMMON.contains(name));
+    foreign.retain(|(place, name)| *place == "query" && *name != "consistency");
     for (method, template, operation) in api.operations().filter(|it| !it.1.contains("/dev/nodes/"))
     {
         let request = format!("{method} {}", template.replace(['{', '}'], ""));
@@ -74,14 +70,14 @@ fn succeed(node: &Node, request: &str, body: &str) -> String {
 
 fn check_harmless_options(cluster: &Cluster, node: &Node) {
     for (request, body) in [
-        ("GET /v1/kv/app/typed/k?ttl=1h&prefix=a\r\nIdempotency-Key: any text", ""),
+        ("GET /v1/kv/app/typed/k\r\nIdempotency-Key: any text", ""),
         ("GET /v1/kv/app/typed/k\r\nMeridian-Context: AAAA\r\nMeridian-Node: other", ""),
-        ("GET /v1/kv/app/typed?ttl=1h\r\nIf-None-Match: \"a\"", ""),
+        ("GET /v1/kv/app/typed\r\nIf-None-Match: \"a\"", ""),
         ("GET /v1/tables?consistency=QUORUM\r\nLast-Event-ID: 1", ""),
         ("POST /v1/kv/app/typed:mget\r\nIf-None-Match: \"a\"", r#"{"keys":["k"]}"#),
         ("POST /v1/kv/app/typed:batch", r#"{"items":[{"key":"z","value":null,"ttl_ms":1}]}"#),
-        ("DELETE /v1/kv/app/typed/z?ttl=1h&if%5Fexists=true", ""),
-        ("DELETE /v1/kv/app/typed/z", r#"{"a":1,"context":null}"#),
+        ("DELETE /v1/kv/app/typed/z?%63onsistency=ONE", ""),
+        ("DELETE /v1/kv/app/typed/z", "{}"),
     ] {
         succeed(node, request, body);
     }
@@ -198,6 +194,7 @@ fn check_request_forms(node: &Node) {
     for (status, request, body) in [
         (412, "PUT /v1/dev/nodes/local-1/kv/app/typed/k\r\nIf-None-Match: *", "lost"),
         (400, "DELETE /v1/kv/app/typed/k", r#"{"context":"AAAA"}"#),
+        (400, "DELETE /v1/kv/app/typed/k", r#"{"a":1}"#),
         (400, "POST /v1/ping\r\nMeridian-Node: local-1\r\nMeridian-Node: other", ""),
         (400, "GET /v1/kv/app/typed/k", "consistency=ALL"),
         (400, "POST /v1/kv/app/typed:touch?ttl=keep", r#"{"key":"k"}"#),
@@ -263,7 +260,6 @@ const INVALID: &str = r#"
 /v1/users {"name":"a b"}
 /v1/users/alter {"name":"ann"}
 /v1/prepare-export {"replicas":"some"}
-/v1/convert-serial {"table":"app.typed","step":"skip"}
 "#;
 
 #[tokio::test]

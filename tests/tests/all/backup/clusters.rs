@@ -12,6 +12,7 @@ use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually};
 
 use super::{Location, data, files};
 use crate::release_data::unpack;
+use crate::serial_conversion::await_conversion;
 
 async fn connect(node: &Node) -> Result<Client> {
     let mut options = ClientOptions::new([node.grpc.clone()]);
@@ -28,15 +29,11 @@ fn administer(node: &Node, words: &str) -> Result<()> {
 }
 
 /// The data of the first release, and every kind of value in today's formats.
-async fn start_source(location: &Location) -> Result<Servers> {
+async fn start_source() -> Result<Servers> {
     let (mut servers, _) = unpack("", None)?;
     servers.start(&binary()?).await?;
     let node = &servers.nodes[0];
-    let create = format!("backup create --address {}", node.grpc);
-    location.refuses(&create, "meridian table alter rf1.local_serial --convert-serial")?;
-    for table in ["rf1.serial", "rf1.local_serial", "rf3.serial", "rf3.local_serial"] {
-        administer(node, &format!("table alter {table} --convert-serial"))?;
-    }
+    await_conversion(&servers).await?;
     create_schema(&servers.nodes, "new", 3).await?;
     // With two replicas, a coordinator must forward some writes and scan many ring segments.
     administer(node, "keyspace create rf2 --replication local=2")?;
@@ -67,7 +64,7 @@ async fn start_source(location: &Location) -> Result<Servers> {
 async fn a_cluster_is_restored_to_another_size_and_a_table_into_the_live_one() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let location = Location::directory(&folder.path().join("source"));
-    let mut servers = start_source(&location).await?;
+    let mut servers = start_source().await?;
     let source = format!("--address {}", servers.nodes[0].grpc);
     let saved = location.fingerprints(&source)?;
 

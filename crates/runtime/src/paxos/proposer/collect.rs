@@ -1,4 +1,4 @@
-//! Checks with the other acceptors that this node may remove a register.
+//! Reads the votes of all acceptors, before a register is removed or converted.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use futures::future::join_all;
 use meridian_register::{
     KeyReply, KeyRequest, KeyState, RegisterReply, RegisterRequest, Request, Vote,
 };
-use meridian_types::Millis;
+use meridian_types::{Epoch, Millis};
 
 use super::Proposer;
 use crate::paxos::key::SerialKey;
@@ -31,6 +31,30 @@ impl Proposer {
             KeyReply::Seen { vote, .. } => vote.as_ref().is_none_or(|it| it.ballot >= ballot),
             _ => false,
         }))
+    }
+
+    /// The state with the highest vote in a group, which may be another datacenter's. It need not
+    /// be decided. `None` if an acceptor did not answer.
+    pub(crate) async fn highest_vote(
+        self: &Arc<Self>,
+        key: &SerialKey,
+        deadline: Millis,
+    ) -> Option<KeyState> {
+        let (mut epoch, mut votes) = (Epoch(0), Vec::new());
+        loop {
+            let asked = epoch;
+            for reply in self.ask_all(key, &KeyRequest::Read { epoch }, deadline).await? {
+                match reply {
+                    KeyReply::Seen { vote, .. } => votes.extend(vote),
+                    KeyReply::StaleEpoch { needs } => epoch = epoch.max(needs),
+                    _ => {}
+                }
+            }
+            if epoch == asked {
+                let highest = votes.into_iter().max_by_key(|vote| vote.ballot);
+                return Some(highest.map(|vote| vote.value).unwrap_or_default());
+            }
+        }
     }
 
     async fn ask_all(

@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_register::{
-    Attempt, Change, Founding, FoundingError, KeyError, KeyReply, KeyRequest, Operation, Outcome,
-    ProposerId, RegisterReply, RegisterRequest, Scope,
+    Attempt, Change, Founding, FoundingError, KeyError, KeyReply, KeyRequest, KeyState, Operation,
+    Outcome, ProposerId, RegisterReply, RegisterRequest, Scope,
 };
 use meridian_service::CallContext;
 use meridian_store::Store;
@@ -173,13 +172,13 @@ impl Proposer {
         Err(unknown.unwrap_or(KeyError::Unavailable).into())
     }
 
-    /// Returns a register's value and revision if a quorum agrees on them and no ballot has begun
+    /// Returns a register's state if a quorum agrees on it and no ballot has begun
     /// since. It writes nothing and disturbs no proposer.
     pub(crate) async fn read_at_rest(
         self: &Arc<Self>,
         context: &CallContext,
         key: &SerialKey,
-    ) -> Option<(Option<Bytes>, u64)> {
+    ) -> Option<KeyState> {
         let of = RegisterGroup::of(key);
         let mut epoch = self.state.epochs.read().get(&of).copied().unwrap_or(key.epoch);
         let patience = resend_ms(key.scope).min(millis(context.timeout) / 2);
@@ -199,8 +198,7 @@ impl Proposer {
                     let ballot = vote.as_ref().map(|vote| vote.ballot);
                     seen.push(ballot);
                     if seen.iter().filter(|other| **other == ballot).count() >= quorum {
-                        let state = vote.map(|vote| vote.value).unwrap_or_default();
-                        return Some((state.value, state.lineage.length()));
+                        return Some(vote.map(|vote| vote.value).unwrap_or_default());
                     }
                 }
                 Some(RegisterReply::Key(KeyReply::StaleEpoch { needs })) if needs > epoch => {

@@ -45,7 +45,10 @@ pub(crate) use home::Homes;
 pub(crate) use intents::{IntentCalls, Intents};
 pub(crate) use logged::LoggedWrites;
 pub(crate) use offer::{Offer, Offers};
-pub(crate) use paxos::{Claims, SerialOps, SerialUpkeep, Target, quorum_of, scope_of};
+pub(crate) use paxos::{
+    Claims, DisplacedValues, SerialOps, SerialUpkeep, TableCreator, Target, companion_of,
+    quorum_of, scope_of,
+};
 pub(crate) use pending::PendingWrites;
 pub(crate) use receipts::Receipts;
 pub(crate) use staging::{

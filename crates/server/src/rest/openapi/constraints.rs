@@ -135,7 +135,7 @@ fn admin_rules() -> Vec<Rule> {
              v1.InvalidateCacheRequest/table! v1.WarmCacheRequest/table! \
              v1.CreateSortedTableRequest/table! v1.CreateIndexRequest/table! \
              v1.DropIndexRequest/table! v1.ListIndexesRequest/table! v1.ReclaimBoundedRequest/table! \
-             v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! v1.ConvertSerialRequest/table! \
+             v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! \
              v1.GetReplicaLagsRequest/table! v1.ListConflictsRequest/table! \
              v1.ResolveConflictRequest/table! v1.ExportDiscardedRequest/table! \
              v1.ImportDiscardedRequest/table!",
@@ -170,8 +170,6 @@ fn admin_rules() -> Vec<Rule> {
             json!({}),
             "v1.ListChangesRequest/range! v1.ReportBackupRequest/status! v1.RunBackupTaskRequest/id!",
         ),
-        (matching("(check|convert|finish)"), "v1.ConvertSerialRequest/step!"),
-        (matching("(serial|plain)?"), "v1.ConvertSerialRequest/keep"),
         (json!({ "minimum": 1 }), "v1.SplitVnodesRequest/vnodes!"),
         (json!({ "maximum": 16 }), "NewKeyspace/replication/* LayoutEdit/replicas/replicas"),
         (json!({ "minimum": 1, "maximum": 1_000_000 }), "LayoutEdit/weigh/thousandths"),

@@ -75,14 +75,18 @@ impl Claims {
         }
     }
 
-    /// Afterwards no earlier attempt of these retries can be decided.
+    /// Afterwards no earlier attempt of these retries can be decided. Returns `false` if the
+    /// register holds a separate value, which takes no fence.
     pub(super) async fn fence(
         &self,
         budget: &Budget,
         target: &Target,
         retries: &[Submitted],
-    ) -> Result<(), RequestError> {
-        self.decide(budget, target, Some(Edit::Fence(retries))).await.map(drop)
+    ) -> Result<bool, RequestError> {
+        match self.decide(budget, target, Some(Edit::Fence(retries))).await? {
+            Outcome::Refused { current, .. } => Ok(DecidedWrite::is_format_of(current.as_ref())),
+            _ => Ok(true),
+        }
     }
 
     /// The deltas to commit before a claim can end, or `None` while its transaction is undecided.

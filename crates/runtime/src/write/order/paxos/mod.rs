@@ -1,10 +1,11 @@
 //! Requests at `SERIAL` and `LOCAL_SERIAL` (`docs/internals/paxos.md`).
 //!
 //! A key's value lives in its rows, and its register only orders the writes (`round`). The first
-//! release kept the value in the register instead, and its tables still do (`separate`).
+//! release kept the value in the register instead, so such values are converted (`convert`).
 
 mod claims;
 mod convert;
+mod displaced;
 mod guests;
 mod merging;
 mod plan;
@@ -14,14 +15,14 @@ mod recall;
 mod retries;
 mod round;
 mod rows;
-mod separate;
 mod serve;
 mod state;
+mod sweep;
 mod target;
 mod typed;
 mod upkeep;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use meridian_store::Store;
 
@@ -38,6 +39,7 @@ use crate::replica::{Evaluator, Replica, SyncGroup};
 use crate::write::replicate::WriteCoordinator;
 
 pub(crate) use claims::Claims;
+pub(crate) use displaced::{DisplacedValues, TableCreator, companion_of};
 pub(crate) use target::{Target, quorum_of, scope_of};
 pub(crate) use upkeep::SerialUpkeep;
 
@@ -60,6 +62,8 @@ pub(crate) struct SerialOps {
     pub(crate) row_reader: Arc<RowReader>,
     pub(crate) claims: Arc<Claims>,
     pub(crate) receipts: Arc<Receipts>,
+    /// Weak and set later, because it calls this component.
+    pub(crate) displaced: OnceLock<Weak<DisplacedValues>>,
     pub(crate) queues: queue::Queues,
     pub(crate) contention: guests::Contention,
     pub(crate) syncs: SyncGroup<rows::Unsynced>,

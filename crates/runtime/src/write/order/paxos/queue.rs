@@ -44,8 +44,6 @@ pub(super) enum Answer {
     Items(TransactionOutcome),
     /// An earlier attempt had applied the write with this timestamp.
     Repeated(Hlc, Arc<Snapshot>),
-    /// The register holds a value separate from the rows. Nothing was changed.
-    Separate,
 }
 
 /// What a request wants of a round.

@@ -14,14 +14,13 @@ use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
 use meridian_service::{CallContext, Effect, RequestError, TransactionOutcome};
 use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 use parking_lot::Mutex;
 
 use super::merging::merge_into;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job, Work};
 use super::recall::Recall;
-use super::retries::{Barred, Submitted, has_changed, may_have_dropped, remember, unchanged_at};
+use super::retries::{Barred, Submitted, may_have_dropped, remember, unchanged_at};
 use super::rows::{Deltas, Snapshot};
 use super::state::{Expected, State};
 use super::target::Target;
@@ -130,7 +129,9 @@ impl SerialOps {
         let budget = Budget::new(&context, now);
         let retries = Vec::from_iter(batch.jobs.iter().filter_map(|job| job.unfenced));
         if !retries.is_empty() {
-            Box::pin(self.claims.fence(&budget, target, &retries)).await?;
+            if !Box::pin(self.claims.fence(&budget, target, &retries)).await? {
+                return self.convert_in_round(&budget, target, batch).await;
+            }
             batch.jobs.iter_mut().for_each(|job| job.unfenced = None);
             // The next round gets the time that is left.
             return Ok(());
@@ -194,8 +195,10 @@ impl SerialOps {
             self.recall(context, target, batch.ids().collect(), std::mem::take(&mut bid.seen));
         let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(cell));
         let operation = Operation::Write { id, tried: None, change };
+        let is_unconverted = self.modes.is_unconverted(target.table.def.id);
+        let needs = if is_unconverted { Needs::All } else { Needs::Majority };
         let mut decide =
-            pin!(self.proposer.decide_with(context, &target.key, operation, Needs::Majority, bid));
+            pin!(self.proposer.decide_with(context, &target.key, operation, needs, bid));
         // Sends the prepare messages, so that they travel while the rows are read.
         let early = decide.as_mut().now_or_never();
         let (snapshot, recall) = join(self.snapshot(context, target), recall).await;
@@ -243,7 +246,7 @@ impl SerialOps {
         target: &Target,
         batch: &mut Batch,
     ) -> Result<(), RequestError> {
-        let Some((snapshot, Some(last))) = self.read_at_rest(context, target, None).await? else {
+        let Some((snapshot, last)) = self.read_at_rest(context, target, None).await? else {
             return Ok(());
         };
         if !batch.may_repeat(&last, snapshot.now)
@@ -267,8 +270,7 @@ impl SerialOps {
         let snapshot = &proposal.snapshot;
         let Some(last) = last else {
             self.settle(target, batch, snapshot);
-            batch.jobs.drain(..).for_each(|job| job.answer(Ok(Answer::Separate)));
-            return Ok(());
+            return self.convert_in_round(budget, target, batch).await;
         };
         // From here on, an error must not tell the retry of a decided write that it had no effect.
         let verdict = |job: &Job| match job.work.write_id() {
@@ -352,9 +354,7 @@ impl SerialOps {
             write.deltas = self.stage(target, &snapshot, plan.update())?;
         }
         if plan.changed == Changed::Value {
-            // The name of a typed key's head row is a prefix of that of its value.
-            let value = write.deltas.iter().max_by_key(|(name, _)| name.len());
-            let stored = value.map_or(plan.state.stamp, |(_, delta)| delta.entry.stamp);
+            let stored = write.value_stamp().unwrap_or(plan.state.stamp);
             steps.iter_mut().flatten().for_each(|step| restamp(step, plan.state.stamp, stored));
         }
         let values = jobs.iter().filter_map(|job| job.work.value());
@@ -366,10 +366,6 @@ impl SerialOps {
         let items = Vec::from_iter(jobs.iter().filter_map(|job| job.work.items()));
         let evaluator = (&*self.evaluator, self.epoch_here(target));
         let outcomes = programs::evaluate(evaluator, target, &items, &mut write, snapshot.now);
-        // An older proposer would report that such a write was applied.
-        if !self.cluster.all_speak(SHORT_SERIAL_SINCE) {
-            write.recent.retain(|(_, stamp)| has_changed(*stamp));
-        }
         let ids = jobs.iter().filter_map(|job| job.work.write_id()).collect();
         let submitted = jobs.iter().filter_map(Job::submitted).collect();
         Ok(Proposal { outcomes, ids, submitted, write, ..Proposal::of(snapshot, steps) })

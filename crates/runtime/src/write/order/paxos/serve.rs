@@ -7,8 +7,9 @@ use futures::future::try_join;
 use meridian_command::Transaction;
 use meridian_coordinator::leadership::Submission;
 use meridian_crdt::{Context, ContextToken, TokenScope};
+use meridian_register::KeyState;
 use meridian_service::{CallContext, Condition, Mistyped, RequestError, TransactionOutcome};
-use meridian_types::{Hlc, WriteId};
+use meridian_types::Hlc;
 
 use super::SerialOps;
 use super::plan::{Step, Write};
@@ -25,7 +26,7 @@ use crate::load::{Budget, Forwarded};
 use crate::paxos::DecidedWrite;
 
 impl SerialOps {
-    /// Answers a command that needs no proposer: one on a separate value, or a read at rest.
+    /// Answers a read at rest, which needs no proposer.
     pub(in crate::write) async fn answer_directly(
         self: &Arc<Self>,
         budget: &Budget,
@@ -33,11 +34,9 @@ impl SerialOps {
         command: &ValueCommand,
         forwarded: Forwarded,
     ) -> Result<Option<ValueReply>, RequestError> {
-        // The table suggests where the value is, and the register's format has the last word.
-        if self.may_be_separate(budget, target, forwarded).await?
-            && let Some(reply) = self.serve_separate(budget, target, command).await?
-        {
-            return Ok(Some(reply));
+        // The coordinator of a forwarded request has converted its key, or is doing so with it.
+        if target.table.is_typed() && forwarded == Forwarded::No {
+            self.convert_typed(budget, target, command.write_id).await?;
         }
         self.check_majority(target)?;
         let can_read = !target.table.is_typed() || self.check_replica(target).is_ok();
@@ -46,12 +45,10 @@ impl SerialOps {
         }
         let (left, function) =
             (budget.left(self.env.now()), self.row_reader.outline_function(&target.table));
-        let answer = match self.read_at_rest(&left, target, function).await? {
-            Some((snapshot, Some(_))) => Answer::Read(Arc::new(snapshot)),
-            Some((_, None)) => Answer::Separate,
-            None => return Ok(None),
+        let Some((snapshot, _)) = self.read_at_rest(&left, target, function).await? else {
+            return Ok(None);
         };
-        self.reply(budget, target, command, answer).await
+        self.reply(budget, target, command, Answer::Read(Arc::new(snapshot))).await
     }
 
     /// Runs a command in a round of this node.
@@ -64,9 +61,9 @@ impl SerialOps {
     ) -> Result<ValueReply, RequestError> {
         let target = &self.target_of(table, command)?;
         self.replica.check_writable()?;
-        let expected = self.expected(target, command)?;
+        let expected = self.expected(budget, target, command).await?;
         let write = self.resolver.edit(table, &command.action).map(|edit| Write {
-            id: self.write_id(command),
+            id: command.write_id.unwrap_or_else(|| self.env.fresh_write_id()),
             condition: command.condition,
             expected,
             edit,
@@ -109,22 +106,19 @@ impl SerialOps {
             Answer::Items(outcome) => Ok(outcome),
             Answer::Repeated(stamp, _) => Ok(programs::repeated(stamp)),
             Answer::Read(_) => Ok(programs::replying(Bytes::new())),
-            Answer::Written(..) | Answer::Separate => Err(unexpected_reply()),
+            Answer::Written(..) => Err(unexpected_reply()),
         }
     }
 
-    pub(super) fn write_id(&self, command: &ValueCommand) -> WriteId {
-        command.write_id.unwrap_or_else(|| self.env.fresh_write_id())
-    }
-
-    /// Reads the rows and, unless the value is separate, the last decision without a ballot. `None`
-    /// means that a write is in flight, so a round is needed. `function` is as in [`Self::snapshot_for`].
+    /// Reads the rows and the last decision without a ballot. `None` means that a round is needed,
+    /// because a write is in flight or the value is separate. `function` is as in
+    /// [`Self::snapshot_for`].
     pub(super) async fn read_at_rest(
         self: &Arc<Self>,
         context: &CallContext,
         target: &Target,
         function: Option<u64>,
-    ) -> Result<Option<(Snapshot, Option<DecidedWrite>)>, RequestError> {
+    ) -> Result<Option<(Snapshot, DecidedWrite)>, RequestError> {
         let register = async { Ok(self.proposer.read_at_rest(context, &target.key).await) };
         let both = try_join(register, self.snapshot_for(context, target, function)).await;
         let (register, mut snapshot) = match both {
@@ -133,19 +127,20 @@ impl SerialOps {
             Err(error) if another_may_accept(&error, false) => return Ok(None),
             Err(error) => return Err(target.relabel(error, false)),
         };
-        let Some((value, revision)) = register else { return Ok(None) };
-        let last = DecidedWrite::of(value.as_ref(), revision).map_err(super::round::corrupt)?;
-        if let Some(claim) =
-            last.as_ref().and_then(|it| it.claim.as_ref()).filter(|it| it.has_ended)
+        let Some(KeyState { value, lineage }) = register else { return Ok(None) };
+        let last = DecidedWrite::of(value.as_ref(), lineage.length());
+        let Some(last) = last.map_err(super::round::corrupt)? else { return Ok(None) };
+        if let Some(claim) = last.claim.as_ref().filter(|it| it.has_ended)
             && let Ok(again) = Box::pin(self.snapshot_for(context, target, function)).await
         {
             snapshot = Snapshot { after_claim: Some(claim.batch), ..again };
         }
-        Ok(last.as_ref().is_none_or(|last| snapshot.covers(last)).then_some((snapshot, last)))
+        Ok(snapshot.covers(&last).then_some((snapshot, last)))
     }
 
-    fn expected(
-        &self,
+    async fn expected(
+        self: &Arc<Self>,
+        budget: &Budget,
         target: &Target,
         command: &ValueCommand,
     ) -> Result<Option<Expected>, RequestError> {
@@ -155,9 +150,9 @@ impl SerialOps {
                 Some((version, _)) => Expected::Version(version, seen),
                 None => Expected::Covered(seen),
             })),
-            // A revision matches only a separate value.
-            Err(_) if self.open_revision(target, token).is_ok() => Ok(Some(Expected::Nothing)),
-            Err(error) => Err(error),
+            Err(error) => {
+                Box::pin(self.expected_copy(budget, target, token)).await?.ok_or(error).map(Some)
+            }
         }
     }
 
@@ -170,7 +165,7 @@ impl SerialOps {
         token.with_version(version).into_bytes().into()
     }
 
-    /// `None` means that a separate value has just moved to the rows, or that an outline did not do.
+    /// `None` means that an outline did not do.
     async fn reply(
         self: &Arc<Self>,
         budget: &Budget,
@@ -183,7 +178,6 @@ impl SerialOps {
             command.with_context.then(|| self.seal(target, (state, version()), context))
         };
         let (Step { applied, existed, after }, context) = match answer {
-            Answer::Separate => return self.serve_separate(budget, target, command).await,
             Answer::Read(snapshot) if snapshot.state.is_collection => {
                 return Err(Mistyped::OtherKind.into());
             }
@@ -226,7 +220,7 @@ impl SerialOps {
 
 /// The reply to a write, which has a timestamp if it was applied. It reports whether the key existed
 /// only where a retry could tell that too.
-pub(super) fn write_reply(command: &ValueCommand, stamp: Option<Hlc>, existed: bool) -> ValueReply {
+fn write_reply(command: &ValueCommand, stamp: Option<Hlc>, existed: bool) -> ValueReply {
     let reports = command.condition.is_some() || matches!(command.action, Action::Touch(_));
     let reply = stamp.map(ValueReply::written).unwrap_or_default();
     ValueReply { existed: reports.then_some(existed), ..reply }

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join;
 use futures::stream::{self, StreamExt};
 use meridian_register::{Encoded, Founding, KeyState, Votes};
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::{KeptVotes, RegisterError, Registers};
-use meridian_types::TableId;
+use meridian_types::{TableId, TableName};
 
 use super::SerialOps;
+use super::displaced::DisplacedValues;
 use super::queue::{LONGEST_MS, Work};
 use crate::env::{Health, Host, Spawner, millis};
-use crate::paxos::{DecidedWrite, Mode, Reconfiguration, RegisterGroup, SCAN_BYTES};
-use crate::read::Reads;
-use crate::write::route::Dispatcher;
+use crate::paxos::{DecidedWrite, Reconfiguration, RegisterGroup, SCAN_BYTES};
 
 /// How long a register stays after its last ballot. A round that read the rows before that ballot
 /// has ended by then, even if the clocks differ by the maximum skew.
@@ -24,7 +24,7 @@ const IDLE_MS: u64 = 10 * LONGEST_MS;
 const EVERY_MS: u64 = IDLE_MS / 2;
 
 /// The number of registers that are checked concurrently.
-const AT_ONCE: usize = 16;
+pub(super) const AT_ONCE: usize = 16;
 
 /// Collects registers and converts tables of the first release.
 pub(crate) struct SerialUpkeep {
@@ -32,8 +32,7 @@ pub(crate) struct SerialUpkeep {
     pub(crate) health: Arc<Health>,
     pub(crate) reconfiguration: Arc<Reconfiguration>,
     pub(crate) serial: Arc<SerialOps>,
-    pub(crate) reads: Arc<Reads>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) displaced: Arc<DisplacedValues>,
 }
 
 impl SerialUpkeep {
@@ -42,8 +41,12 @@ impl SerialUpkeep {
         self.serial.queues.close();
     }
 
-    /// Collects registers for the node's lifetime.
+    /// Runs for the node's lifetime.
     pub(crate) async fn run(self: Arc<Self>) {
+        join(self.collect_all(), self.convert_tables()).await;
+    }
+
+    async fn collect_all(self: &Arc<Self>) {
         loop {
             self.serial.env.pause(EVERY_MS).await;
             for (of, group) in self.reconfiguration.groups().await.unwrap_or_default() {
@@ -96,11 +99,12 @@ impl SerialUpkeep {
         let SerialOps { env, store, cluster, modes, proposer, .. } = &*self.serial;
         let votes = Votes::<KeyState>::from_bytes(&kept.votes).ok()?;
         let promised = votes.promised?.counter;
-        let may_be_separate = modes.of(kept.table).is_some_and(|mode| mode < Mode::Converted);
-        if promised.saturating_add(IDLE_MS) > env.wall().0 || may_be_separate {
+        if promised.saturating_add(IDLE_MS) > env.wall().0 || modes.is_unconverted(kept.table) {
             return None;
         }
-        let name = store.catalog().tables().find(|def| def.id == kept.table)?.name.clone();
+        // A topology change may have carried a separate vote past the conversion.
+        self.convert_vote(of, kept).await.ok()?;
+        let name = self.name_of(kept.table)?;
         let mut target =
             self.serial.target(cluster.table(&name).ok()?, kept.key.clone(), of.scope).ok()?;
         if target.key.row.vnode != of.vnode {
@@ -130,6 +134,10 @@ impl SerialUpkeep {
             tracing::debug!(%error, "cannot finish an interrupted Paxos round");
         }
         None
+    }
+
+    pub(super) fn name_of(&self, table: TableId) -> Option<TableName> {
+        self.serial.store.catalog().tables().find(|def| def.id == table).map(|def| def.name.clone())
     }
 
     /// The next registers of a group; none at the end.
