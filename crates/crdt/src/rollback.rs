@@ -226,17 +226,6 @@ mod tests {
     }
 
     #[test]
-    fn an_unmarked_fold_counts_by_its_timestamp() {
-        let marks: [fn(Fold) -> Fold; 2] = [|it| it, |it| right(it).provisional().unwrap()];
-        for unmarked in marks {
-            let reasons = [BEFORE, DURING, AFTER].map(|at| two(at).fold(unmarked).reason());
-            assert_eq!(reasons, [Reason::Unknown, Reason::MaybeFolded, Reason::Unknown].map(Some));
-            let again = two(DURING).fold(unmarked).add(DURING).fold(right);
-            assert_eq!(again.reason(), Some(Reason::MaybeFolded));
-        }
-    }
-
-    #[test]
     fn a_write_with_a_context_counts_by_its_timestamp_even_inside_a_fold() {
         let written = |at| two(BEFORE).replace(at, |_| {});
         let expected = [None, Some(Reason::WrittenBack), Some(Reason::Unknown)];

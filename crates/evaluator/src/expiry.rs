@@ -40,7 +40,6 @@ impl<S: Snapshot> Changing<'_, '_, S> {
         if let (Operation::Set(_), None) = (&step.operation, &step.field)
             && let Some(Step { operation: Operation::Expire(at), only: Only::Always, .. }) = next
             && at.is_none_or(|at| at > self.overlay.settings.now)
-            && self.overlay.stores_own_ttl(self.key)
         {
             self.has_changed_ttl = std::mem::replace(&mut deadline, *at) != *at;
         }

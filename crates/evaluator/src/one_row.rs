@@ -8,9 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_command::{Action, KeyCommand, ValueCommand};
-use meridian_crdt::typed::{
-    Element, Expiry, Format, Kind, Mask, Operation, Seen, Subkey, increment,
-};
+use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Seen, Subkey, increment};
 use meridian_crdt::{Delta, DotSet};
 use meridian_service::{
     Change, ChangeOutcome, Only, Outcome, PutOutcome, Results, Shows, Step, StepOutcome,
@@ -27,7 +25,7 @@ pub fn write_one_row<S: Snapshot>(
     settings: &Settings<'_>,
     commands: &[KeyCommand],
 ) -> Option<(Results, Vec<Write<S::Key>>)> {
-    if settings.read_only || settings.is_unconfirmed || settings.format == Format::Release {
+    if settings.read_only || settings.is_unconfirmed {
         return None;
     }
     let expiry = &Expiry::without_head(settings.now);
@@ -108,7 +106,7 @@ impl<S: Snapshot> RowWriter<'_, S> {
         let (dot, stamp) = (self.snapshot.first_dot().ok()?, self.snapshot.next_stamp());
         let (clock, spared) = (self.snapshot.clock(), &DotSet::default());
         let seen = Seen { row, masks: &[], clock, dot, stamp, spared };
-        let mut delta = apply(&seen, (subkey, operation), self.settings.format, &mut self.done)?;
+        let mut delta = apply(&seen, (subkey, operation), self.settings.lane, &mut self.done)?;
         self.kind = self.kind_of(&key, &encoded, subkey.kind().filter(|_| self.done.existed))?;
         delta.entry.expires = match (self.kind, deadline) {
             (Some(_), _) if self.kind != subkey.kind() => return None,
@@ -145,11 +143,11 @@ impl<S: Snapshot> RowWriter<'_, S> {
 fn apply(
     seen: &Seen<'_>,
     (subkey, operation): (&Subkey, &Operation),
-    format: Format,
+    lane: u64,
     done: &mut StepOutcome,
 ) -> Option<Delta> {
     if let Operation::Add(by) = operation {
-        let (delta, existed, sum) = increment(seen, format, NonZeroI64::new(*by)?).ok()?;
+        let (delta, existed, sum) = increment(seen, lane, NonZeroI64::new(*by)?).ok()?;
         let sum = i64::try_from(sum).ok()?.to_string();
         let element = Some(Element::Value(sum.into()));
         *done = StepOutcome { applied: true, existed, changed: true, element };
@@ -161,5 +159,5 @@ fn apply(
         (Some(Element::Value(old)), Operation::Set(new)) => old != new,
         _ => !done.existed,
     };
-    operation.delta_as(seen, format).ok()?
+    operation.delta_in_lane(seen, lane).ok()?
 }

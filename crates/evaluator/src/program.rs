@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_command::{Action, KeyCommand, ValueCommand};
-use meridian_crdt::typed::{Element, Format, Kind, Operation};
+use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_service::account::Account;
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::items::{ItemAccess, ItemOperation, ItemOutcome};
@@ -42,8 +42,8 @@ pub struct Settings<'a> {
     pub is_unconfirmed: bool,
     /// Whether the program has a place in its datacenter's single order of commands.
     pub is_ordered: bool,
-    /// The stored formats that every node can read.
-    pub format: Format,
+    /// The lane of its increments; see [`Operation::delta_in_lane`].
+    pub lane: u64,
     /// A collection with more rows than this is counted outside the evaluation, and then cached.
     pub uncached_rows: usize,
 }
@@ -61,7 +61,7 @@ impl<'a> Settings<'a> {
             is_trial: false,
             is_unconfirmed: false,
             is_ordered: true,
-            format: Format::Current,
+            lane: 0,
             uncached_rows: 1_024,
         }
     }

@@ -1,6 +1,5 @@
 //! How the commands on a Redis stream reach its rows inside a transaction.
 
-use std::num::NonZeroU64;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -39,8 +38,8 @@ pub struct StreamWriter {
     pub origin: u32,
     /// The rank of its datacenter, which keeps generated IDs apart.
     pub lane: u32,
-    /// Keeps its origins apart from those in other tables. `None` writes as release 0.1.1 did.
-    pub table: Option<NonZeroU64>,
+    /// Keeps its origins apart from those in other tables. A replica never reports 0.
+    pub table: u64,
 }
 
 /// The result of a [`StreamAccess`].

@@ -2,7 +2,7 @@
 //!
 //! A folded value has a new dot, which earlier readers have not seen. Its record lists the client
 //! writes that went into it. The value is *superseded*, and counts as expired, once clients have
-//! replaced them all. A *provisional* fold, which only nodes before protocol 6 make, also keeps those
+//! replaced them all. A *provisional* fold, which only earlier releases make, also keeps those
 //! writes as *parts*. If clients replace only some, it is *split*, and readers get the others. Joins know nothing of this: see
 //! `docs/internals/folding.md`.
 

@@ -34,7 +34,7 @@ mod tests {
     use meridian_types::{ConflictPolicy, Hlc, Incarnation, NodeId};
 
     use super::*;
-    use crate::{Actor, Delta, Dot, Entry, Fold, RowVersion, VnodeClock};
+    use crate::{Actor, Delta, Dot, Entry, RowVersion, VnodeClock};
 
     const NOW: Millis = Millis(1_000);
     const DEADLINE: Millis = Millis(1_000_000);
@@ -57,12 +57,12 @@ mod tests {
     }
 
     /// Folds all values on a replica that has every earlier dot. The record takes the next dot.
-    fn fold(row: &mut Row, counter: u64, kind: fn(Fold) -> Option<Fold>) {
+    fn fold(row: &mut Row, counter: u64) {
         let mut clock = VnodeClock::default();
         (1..counter).for_each(|it| _ = clock.insert(dot(it)));
         let all = clock.to_context();
         let version = RowVersion { row: row.clone(), clock: clock.into() };
-        let fold = kind(version.plan_folds(&all, 0, NOW).remove(0)).unwrap();
+        let fold = version.plan_folds(&all, 0, NOW).remove(0);
         let value = fold.value_delta(dot(counter), Bytes::from_static(b"merged"));
         for delta in [fold.record_delta(dot(counter + 1), dot(counter)), value] {
             row.apply_keeping_context(ConflictPolicy::Siblings, delta);
@@ -70,12 +70,12 @@ mod tests {
     }
 
     /// The writes 2, 4 and 5, folded under the dot 6. Other keys have taken 1 and 3.
-    fn folded(kind: fn(Fold) -> Option<Fold>) -> Row {
+    fn folded() -> Row {
         let mut row = Row::default();
         for counter in [2, 4, 5] {
             put(&mut row, counter, &[]);
         }
-        fold(&mut row, 6, kind);
+        fold(&mut row, 6);
         row
     }
 
@@ -85,10 +85,9 @@ mod tests {
 
     #[test]
     fn a_context_is_partial_if_it_covers_some_writes_of_a_final_fold() {
-        let row = folded(Some);
+        let row = folded();
         for seen in [&[1, 2][..], &[1, 2, 3, 4], &[5]] {
             assert!(is_partial(&row, seen), "{seen:?}");
-            assert!(!is_partial(&folded(Fold::provisional), seen), "{seen:?}");
         }
         for seen in [&[][..], &[1], &[3], &[2, 4, 5], &[2, 6]] {
             assert!(!is_partial(&row, seen), "{seen:?}");
@@ -97,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_fold_that_readers_do_not_see_keeps_nothing() {
-        let (mut row, seen) = (folded(Some), context(&[2]));
+        let (mut row, seen) = (folded(), context(&[2]));
         assert!(!row.is_partly_covered_by(&seen, &DotSet::default(), DEADLINE));
         for hidden in [&[6][..], &[2, 4, 5]] {
             assert!(!row.is_partly_covered_by(&seen, context(hidden).dots(), NOW), "{hidden:?}");
@@ -112,9 +111,9 @@ mod tests {
         put(&mut row, 1, &[]);
         put(&mut row, 2, &[]);
         put(&mut row, 3, &[2]);
-        fold(&mut row, 4, Some);
+        fold(&mut row, 4);
         put(&mut row, 6, &[]);
-        fold(&mut row, 7, Some);
+        fold(&mut row, 7);
         let folds = row.folded_values(&DotSet::default());
         assert!(folds[0].sources.contains(dot(2)), "the gap is closed");
         assert!(!is_partial(&row, &[2]));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use meridian_types::{Hlc, Millis, ModuleId, Mutation, broken};
 
 use super::Records;
-use super::record::{Lifetime, Marks, Record, encode_parts};
+use super::record::{Lifetime, Marks, Record};
 use crate::renewal::Renewals;
 use crate::write_contexts::{ranges, without_gaps};
 use crate::{Context, CounterSet, Delta, Dot, DotSet, Entry, Row, RowVersion};
@@ -31,8 +31,7 @@ pub struct Fold {
     earlier: Vec<Record>,
     /// Covers the parts of those that are left out.
     omitted: DotSet,
-    is_provisional: bool,
-    marks: Option<Marks>,
+    module: Option<ModuleId>,
 }
 
 impl RowVersion {
@@ -114,8 +113,7 @@ impl Fold {
             renewals,
             earlier,
             omitted,
-            is_provisional: false,
-            marks: None,
+            module: None,
         }
     }
 
@@ -127,25 +125,19 @@ impl Fold {
     }
 
     /// Records the module that merges the values, for [rollbacks](crate::rollback); `None` for a
-    /// function without modules. Nodes before protocol 6 cannot read such a record.
+    /// function without modules.
     #[must_use]
     pub fn made_by(self, module: Option<ModuleId>) -> Self {
+        Self { module, ..self }
+    }
+
+    fn marks(&self) -> Marks {
         let entries = self.merged_entries();
         // Equal values are folded without a call of the function.
         let is_merged = entries.windows(2).any(|pair| pair[0].value != pair[1].value);
         let is_input = |it: &&Record| entries.binary_search_by_key(&it.value, |it| it.dot).is_ok();
         let inputs = Vec::from_iter(self.earlier.iter().filter(is_input));
-        Self { marks: Some(Marks::new(module.filter(|_| is_merged), &inputs)), ..self }
-    }
-
-    /// Keeps the client writes as parts, as nodes before protocol 6 do. Tests make such folds, because
-    /// they are still read. `None` if an input is a final fold, or nothing would change.
-    #[must_use]
-    pub fn provisional(self) -> Option<Self> {
-        let has_parts = |it: &Entry| self.record_of(it).is_none_or(|it| it.parts().is_some());
-        let is_change = self.inputs.len() > 1 || !self.parts_in(&self.omitted).is_empty();
-        (is_change && self.inputs.iter().all(has_parts))
-            .then_some(Self { is_provisional: true, ..self })
+        Marks::new(self.module.filter(|_| is_merged), &inputs)
     }
 
     fn record_of(&self, input: &Entry) -> Option<&Record> {
@@ -159,18 +151,16 @@ impl Fold {
         parts.map(|part| part.dot).filter(|dot| dots.contains(*dot)).collect()
     }
 
-    /// The inputs in dot order, with the parts that `open` returns in place of a folded value.
-    fn opened(&self, open: impl Fn(&Record) -> Option<Vec<Entry>>) -> Vec<Entry> {
-        let open =
-            |it: &Entry| self.record_of(it).and_then(&open).unwrap_or_else(|| vec![it.clone()]);
+    /// The inputs in dot order, with its remaining parts in place of a fold that has lost some.
+    fn merged_entries(&self) -> Vec<Entry> {
+        let open = |it: &Entry| {
+            let remainder = self.record_of(it).and_then(|fold| fold.remainder(&self.omitted));
+            remainder.unwrap_or_else(|| vec![it.clone()])
+        };
         let mut entries = Vec::from_iter(self.inputs.iter().flat_map(open));
         entries.sort_by_key(|entry| entry.dot);
         entries.dedup_by_key(|entry| entry.dot);
         entries
-    }
-
-    fn merged_entries(&self) -> Vec<Entry> {
-        self.opened(|fold| fold.remainder(&self.omitted))
     }
 
     /// Adds values that expire no earlier, unless that postpones a deadline too far.
@@ -272,18 +262,17 @@ impl Fold {
             replaced.union_with(&self.omitted);
         }
         let is_long = ranges(&replaced) > MAX_REPLACED_RANGES;
-        let parts = || self.opened(|fold| fold.remainder(&omitted).or_else(|| fold.parts()));
         let sources = self.sources.difference(&omitted);
         let record = Record {
             value,
             inputs,
             // Final folds may hold nothing but writes that another one has as parts.
             sources: if sources.is_empty() { self.sources.clone() } else { sources },
-            parts: if self.is_provisional { encode_parts(&parts()) } else { Bytes::new() },
+            parts: Bytes::new(),
             replaced: if is_long { replaced.base() } else { replaced },
             renewals: self.renewals.clone(),
             lifetime: self.lifetime,
-            marks: self.marks.clone(),
+            marks: self.marks(),
         };
         let (expires, value) = (Some(Record::EXPIRES), Some(record.to_bytes()));
         let entry = Entry { dot, stamp: self.stamp(), expires, value };

@@ -29,12 +29,12 @@ pub(crate) struct Record {
     pub(super) lifetime: Lifetime,
     /// The encoded client writes of a provisional fold. Most reads need not decode them.
     pub(super) parts: Bytes,
-    /// `None` in versions 1 and 2. A provisional fold stores no marks.
-    pub(super) marks: Option<Marks>,
+    /// Unknown in versions 1 and 2.
+    pub(super) marks: Marks,
 }
 
 /// Names the modules whose results are in a folded value, the latest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Marks(Vec<u64>);
 
 impl Marks {
@@ -49,9 +49,8 @@ impl Marks {
 
     /// The marks of a value that `module` made of these folded values and of client writes.
     pub(super) fn new(module: Option<ModuleId>, inputs: &[&Record]) -> Self {
-        let lists =
-            inputs.iter().map(|it| it.marks.as_ref().map_or(&[Self::UNKNOWN][..], |it| &it.0));
-        let mut inherited = Vec::from_iter(lists.flat_map(|marks| marks.iter().enumerate()));
+        let mut inherited =
+            Vec::from_iter(inputs.iter().flat_map(|it| it.marks.0.iter().enumerate()));
         // The latest modules of every input are the likeliest to be rolled back.
         inherited.sort_unstable();
         let mut marks = Vec::from_iter(module.map(Self::of));
@@ -99,24 +98,17 @@ impl Record {
         (!record.sources.is_empty()).then_some(record)
     }
 
+    /// Encodes the record of a new fold, which has no parts.
     pub(super) fn to_bytes(&self) -> Bytes {
         let mut out = MAGIC.to_vec();
-        out.push(match self.marks {
-            _ if self.is_provisional() => WITH_PARTS,
-            Some(_) => MARKED,
-            None => FINAL,
-        });
+        out.push(MARKED);
         self.value.encode(&mut out);
         for dots in [&self.inputs, &self.sources, &self.replaced, &self.renewals] {
             put_bytes(&mut out, &dots.to_bytes());
         }
         put_u64(&mut out, self.lifetime.first_deadline.0);
         put_u64(&mut out, self.lifetime.shortest_ttl_ms);
-        if self.is_provisional() {
-            put_bytes(&mut out, &self.parts);
-        } else if let Some(marks) = &self.marks {
-            marks.encode(&mut out);
-        }
+        self.marks.encode(&mut out);
         out.into()
     }
 
@@ -128,10 +120,11 @@ impl Record {
         let (inputs, sources, replaced, renewals) = (dots()?, dots()?, dots()?, dots()?);
         let first_deadline = Millis(reader.u64(WHAT)?);
         let lifetime = Lifetime { first_deadline, shortest_ttl_ms: reader.u64(WHAT)? };
+        let unknown = || Marks(vec![Marks::UNKNOWN]);
         let (parts, marks) = match version {
-            FINAL => (Bytes::new(), None),
-            WITH_PARTS => (reader.shared_bytes(bytes, WHAT)?, None),
-            MARKED => (Bytes::new(), Some(Marks::decode(&mut reader)?)),
+            FINAL => (Bytes::new(), unknown()),
+            WITH_PARTS => (reader.shared_bytes(bytes, WHAT)?, unknown()),
+            MARKED => (Bytes::new(), Marks::decode(&mut reader)?),
             _ => return Err(reader.invalid(WHAT)),
         };
         reader.finish()?;
@@ -140,7 +133,7 @@ impl Record {
 
     /// Whether a result of this module is in the value; `None` if the record does not say.
     pub(crate) fn is_made_by(&self, module: ModuleId) -> Option<bool> {
-        let Marks(marks) = self.marks.as_ref()?;
+        let Marks(marks) = &self.marks;
         let is_named = marks.contains(&Marks::of(module));
         (is_named || !marks.contains(&Marks::UNKNOWN)).then_some(is_named)
     }
@@ -175,16 +168,6 @@ impl Record {
     }
 }
 
-pub(super) fn encode_parts(parts: &[Entry]) -> Bytes {
-    let mut out = Vec::new();
-    for part in parts {
-        part.dot.encode(&mut out);
-        out.extend_from_slice(&part.stamp.0.to_be_bytes());
-        put_bytes(&mut out, part.value.as_deref().unwrap_or_default());
-    }
-    out.into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -205,7 +188,7 @@ mod tests {
     }
 
     fn folded(number: u8, inputs: &[&Record]) -> Record {
-        let marks = Some(Marks::new(Some(module(number)), inputs));
+        let marks = Marks::new(Some(module(number)), inputs);
         Record { marks, ..decode(FINAL, &[]).unwrap() }
     }
 
@@ -225,7 +208,7 @@ mod tests {
         let record = folded(3, &[&folded(1, &[]), &folded(3, &[&folded(2, &[])])]);
         let made = [1, 2, 3, 4].map(|number| record.is_made_by(module(number)));
         assert_eq!(made, [true, true, true, false].map(Some));
-        assert_eq!(record.marks.unwrap().0.len(), 3);
+        assert_eq!(record.marks.0.len(), 3);
     }
 
     #[test]
@@ -242,6 +225,6 @@ mod tests {
         assert_eq!([1, 9].map(|it| after(8).is_made_by(module(it))), [Some(true), Some(false)]);
         let record = after(20);
         assert_eq!([13, 14].map(|it| record.is_made_by(module(it))), [None, Some(true)]);
-        assert_eq!(record.marks.unwrap().0.len(), Marks::MAX);
+        assert_eq!(record.marks.0.len(), Marks::MAX);
     }
 }

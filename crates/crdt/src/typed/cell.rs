@@ -12,7 +12,7 @@ use meridian_types::varint::{DecodeError, Reader};
 use super::TOMBSTONE_EXPIRY;
 use super::counts::Counts;
 use super::decimal::Decimal;
-use super::slots::{Amount, Slots};
+use super::slots::Slots;
 use crate::codec::check_version;
 use crate::{Actor, CounterSet, Dot, DotSet, Entry};
 
@@ -175,11 +175,6 @@ impl Cell {
         self.slots.take(false, |actor| self.counts.is_folded(actor));
     }
 
-    /// Notes that the next write replaces a state that was cleared.
-    pub(super) fn leave_out(&mut self, cleared: &Self) {
-        self.slots.leave_out(&cleared.slots);
-    }
-
     /// Whether there is nothing to show: nothing was written that was not deleted, and nothing was
     /// counted since.
     #[must_use]
@@ -263,18 +258,10 @@ impl Cell {
     }
 
     /// Assigns a value and resets the increments.
-    pub(super) fn write(&mut self, bytes: Bytes, (stamp, dot): Writer) {
+    fn write(&mut self, bytes: Bytes, (stamp, dot): Writer) {
         // A stamp that was too far ahead to be followed must not win over what replaces it.
         let above = self.text.as_ref().map_or(Hlc::ZERO, |text| text.by.0.next());
         self.text = Some(Text { by: (stamp.max(above), dot), bytes: Some(bytes) });
-        self.reset();
-    }
-
-    /// Deletes the value and resets the increments, in the release format.
-    pub(super) fn delete(&mut self) {
-        if let Some(text) = &mut self.text {
-            text.bytes = None;
-        }
         self.reset();
     }
 
@@ -338,11 +325,6 @@ impl Cell {
     /// See [`Counts::detach`].
     pub(super) fn detach(&mut self, void: Dot) -> Option<bool> {
         self.counts.detach(void)
-    }
-
-    /// Adds an increment in the release format; see [`Slots::count`].
-    pub(super) fn count(&mut self, by: &Amount, own: Dot, hidden: u64) -> Result<(), Refused> {
-        self.slots.count(by, own, hidden)
     }
 
     /// Folds what the cell records of the incarnations that `retired` has closed, and returns whether
@@ -415,7 +397,7 @@ fn decode_replaced(reader: &mut Reader<'_>) -> Result<DotSet, DecodeError> {
 }
 
 /// A text that is a whole number.
-pub(super) fn parsed(text: &[u8]) -> Option<i64> {
+fn parsed(text: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     // One spelling, as Redis has it: no sign but a minus, no zeros before the number.
     (number.to_string().as_bytes() == text).then_some(number)

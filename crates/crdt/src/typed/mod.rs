@@ -51,9 +51,7 @@ pub(crate) use expiry::fuzz_lifetime;
 pub use expiry::{Expired, Expiry, Forecast, Rebuild, Stage, Timeline};
 pub use head::Head;
 pub use mask::{Hiding, Mask, Purge};
-pub use number::{
-    Format, TOMBSTONE_EXPIRY, detach_increment, increment, needs_reset, reset_cleared,
-};
+pub use number::{TOMBSTONE_EXPIRY, detach_increment, increment, needs_reset, reset_cleared};
 pub use operation::{Operation, Seen};
 pub use reclaim::{Horizon, Leftovers, Reclaim, Rewrite, goes_with_row, is_tombstone};
 pub use selection::{Selected, Selection, Span};

@@ -1,4 +1,4 @@
-//! Assignments, increments and deletions of a [`Cell`], in either stored format.
+//! Assignments, increments and deletions of a [`Cell`].
 
 use std::num::NonZeroI64;
 
@@ -7,7 +7,6 @@ use meridian_types::{Millis, Mutation, broken};
 
 use super::cell::{self, Writer};
 use super::decimal::Decimal;
-use super::slots::Amount;
 use crate::typed::{Cell, Kind, Part, Refused, Seen, Subkey};
 use crate::{Context, Delta, Dot, Entry, Row};
 
@@ -17,19 +16,6 @@ pub const TOMBSTONE_EXPIRY: Millis = Millis(1);
 
 /// Redis prints a float with at most this many decimals.
 const FLOAT_DECIMALS: usize = 17;
-
-/// The stored formats that a write may use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Format {
-    /// Only what the first release can read, for as long as a node may run it.
-    Release,
-    /// The newest formats.
-    Current,
-    /// As [`Self::Current`], but increments go to a separate run, because later increments of the
-    /// same actor may not see them.
-    InLane(u64),
-}
 
 /// Whether a clear of the row's key should come with [`reset_cleared`] for this row.
 ///
@@ -42,16 +28,16 @@ pub fn needs_reset(subkey: &Subkey, row: &Row) -> Result<bool, Refused> {
     Ok(subkey.is_cell() && Cell::of(row.entries())?.counting_dots().next().is_some())
 }
 
-/// The delta that deletes the counter in a row which is being cleared, in [`Format::Current`].
+/// The delta that deletes the counter in a row which is being cleared.
 ///
 /// # Errors
 /// A value that the row cannot have.
 pub fn reset_cleared(subkey: &Subkey, seen: &Seen<'_>) -> Result<Option<Delta>, Refused> {
     let is_score = matches!(subkey.part, Part::Row(Kind::SortedSet, _));
-    let write = CellWrite { seen, is_current: true, is_score, lane: 0 };
+    let write = CellWrite { seen, is_score, lane: 0 };
     let Some(value) = write.delete()? else { return Ok(None) };
     let mut entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
-    write.mark_deleted(&mut entry);
+    mark_deleted(&mut entry);
     Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
 }
 
@@ -59,13 +45,13 @@ pub fn reset_cleared(subkey: &Subkey, seen: &Seen<'_>) -> Result<Option<Delta>, 
 /// and the new sum. This decodes the row once, where reading it before and after takes three times.
 ///
 /// # Errors
-/// As [`Operation::delta_as`](super::Operation::delta_as).
+/// As [`Operation::delta`](super::Operation::delta).
 pub fn increment(
     seen: &Seen<'_>,
-    format: Format,
+    lane: u64,
     by: NonZeroI64,
 ) -> Result<(Delta, bool, i128), Refused> {
-    let write = CellWrite::of_value(seen, format);
+    let write = CellWrite::of_value(seen, lane);
     let mut cell = write.cell()?;
     let existed = !cell.is_empty();
     let (value, sum) = write.add_to(&mut cell, by.get())?;
@@ -102,22 +88,17 @@ type Written = Result<NewValue, Refused>;
 /// A write to the row of a value, counter or score.
 pub(super) struct CellWrite<'a> {
     seen: &'a Seen<'a>,
-    is_current: bool,
     is_score: bool,
     lane: u64,
 }
 
 impl<'a> CellWrite<'a> {
-    pub(super) fn of_value(seen: &'a Seen<'a>, format: Format) -> Self {
-        // A row in the current format proves that every node was upgraded.
-        let is_current =
-            format != Format::Release || seen.row.entries().iter().any(cell::is_current);
-        let lane = if let Format::InLane(lane) = format { lane } else { 0 };
-        Self { seen, is_current, is_score: false, lane }
+    pub(super) const fn of_value(seen: &'a Seen<'a>, lane: u64) -> Self {
+        Self { seen, is_score: false, lane }
     }
 
-    pub(super) fn of_score(seen: &'a Seen<'a>, format: Format) -> Self {
-        Self { is_score: true, ..Self::of_value(seen, format) }
+    pub(super) const fn of_score(seen: &'a Seen<'a>, lane: u64) -> Self {
+        Self { seen, is_score: true, lane }
     }
 
     fn own(&self) -> Writer {
@@ -131,22 +112,14 @@ impl<'a> CellWrite<'a> {
     /// The state that the write continues from.
     fn cell(&self) -> Result<Cell, Refused> {
         let entries = self.seen.row.entries();
-        if self.is_current {
-            let has_masks = self.seen.masks.iter().any(|mask| !mask.is_empty());
-            if let [entry @ Entry { value: Some(value), .. }] = entries
-                && !has_masks
-                && entry.expires != Some(TOMBSTONE_EXPIRY)
-            {
-                return Ok(Cell::from_bytes(value, (entry.stamp, entry.dot))?);
-            }
-            let is_cleared = |dot| self.is_cleared(dot);
-            return Ok(Cell::for_write(entries, is_cleared, self.is_score)?);
+        let has_masks = self.seen.masks.iter().any(|mask| !mask.is_empty());
+        if let [entry @ Entry { value: Some(value), .. }] = entries
+            && !has_masks
+            && entry.expires != Some(TOMBSTONE_EXPIRY)
+        {
+            return Ok(Cell::from_bytes(value, (entry.stamp, entry.dot))?);
         }
-        let mut cell = Cell::of(entries.iter().filter(|entry| !self.is_cleared(entry.dot)))?;
-        for cleared in entries.iter().filter(|entry| self.is_cleared(entry.dot)) {
-            cell.leave_out(&Cell::of([cleared])?);
-        }
-        Ok(cell)
+        Ok(Cell::for_write(entries, |dot| self.is_cleared(dot), self.is_score)?)
     }
 
     fn store(&self, cell: &Cell) -> Written {
@@ -154,18 +127,14 @@ impl<'a> CellWrite<'a> {
     }
 
     pub(super) fn assign(&self, bytes: Bytes) -> Written {
-        if self.is_current
-            && !self.is_score
+        if !self.is_score
             && let Some(plain) =
                 cell::plain_assignment(&bytes, self.seen.row.entries(), self.seen.stamp)
         {
             return Ok(Some(Some(plain)));
         }
         let mut cell = self.cell()?;
-        match self.is_current {
-            true => cell.replace(Some(bytes), self.own(), self.is_score),
-            false => cell.write(bytes, self.own()),
-        }
+        cell.replace(Some(bytes), self.own(), self.is_score);
         self.store(&cell)
     }
 
@@ -186,9 +155,7 @@ impl<'a> CellWrite<'a> {
         let value = match by {
             0 if !cell.is_empty() => Ok(None),
             _ if i64::try_from(sum).is_err() => Err(Refused::Overflow),
-            _ if self.is_current => self.count(cell, i128::from(by).into()),
-            0 => self.assign(Bytes::from_static(b"0")),
-            _ => self.count_in_slot(cell, &Amount::Whole(by)),
+            _ => self.count(cell, i128::from(by).into()),
         };
         Ok((value?, sum))
     }
@@ -205,8 +172,7 @@ impl<'a> CellWrite<'a> {
         if !sum.to_float().is_finite() {
             return Err(Refused::Overflow);
         }
-        // The release format has no fractional increments.
-        if self.is_current { self.count(cell, by) } else { self.assign(sum.to_string().into()) }
+        self.count(cell, by)
     }
 
     pub(super) fn raise(&self, by: f64) -> Written {
@@ -216,10 +182,7 @@ impl<'a> CellWrite<'a> {
         match (cell.exact_score(), Decimal::of_float(after)) {
             _ if by == 0.0 && before.is_some() => Ok(None),
             // The amount includes the rounding, so the sum is the double that Redis computes.
-            (Some(before), Some(after)) if self.is_current => {
-                self.count(cell, after.minus(&before))
-            }
-            (Some(_), Some(_)) if by != 0.0 => self.count_in_slot(cell, &Amount::Score(by)),
+            (Some(before), Some(after)) => self.count(cell, after.minus(&before)),
             _ => self.assign_score(after),
         }
     }
@@ -233,39 +196,25 @@ impl<'a> CellWrite<'a> {
         self.store(cell)
     }
 
-    fn count_in_slot(&self, cell: &mut Cell, by: &Amount) -> Written {
-        let masks = self.seen.masks.iter();
-        let hidden = masks.fold(0, |all: u64, mask| all.rotate_left(1) ^ mask.digest());
-        cell.count(by, self.seen.dot, hidden)?;
-        self.store(cell)
-    }
-
     /// Also deletes what was just cleared, because a concurrent increment may repeat it. A plain
     /// tombstone is enough where no increment can.
     pub(super) fn delete(&self) -> Written {
-        let mut cell = Cell::of(self.seen.row.entries())?;
-        if cell.is_empty() {
+        if Cell::of(self.seen.row.entries())?.is_empty() {
             return Ok(None);
         }
-        let has_payload = if self.is_current {
-            cell = Cell::for_write(self.seen.row.entries(), |_| false, self.is_score)?;
-            cell.replace(None, self.own(), self.is_score);
-            cell.is_current() || cell.was_counted_on()
-        } else {
-            let is_number = cell.text().is_some_and(|text| cell::parsed(text).is_some());
-            cell.delete();
-            cell.was_counted_on() || is_number && !self.is_score
-        };
+        let mut cell = Cell::for_write(self.seen.row.entries(), |_| false, self.is_score)?;
+        cell.replace(None, self.own(), self.is_score);
+        let has_payload = cell.is_current() || cell.was_counted_on();
         match has_payload && !broken(Mutation::DeleteWithoutCounts) {
             true => self.store(&cell),
             false => Ok(Some(None)),
         }
     }
+}
 
-    /// Marks the entry that [`Self::delete`] produced as a tombstone.
-    pub(super) fn mark_deleted(&self, entry: &mut Entry) {
-        if self.is_current && entry.value.is_some() {
-            entry.expires = Some(TOMBSTONE_EXPIRY);
-        }
+/// Marks the entry that [`CellWrite::delete`] produced as a tombstone.
+pub(super) const fn mark_deleted(entry: &mut Entry) {
+    if entry.value.is_some() {
+        entry.expires = Some(TOMBSTONE_EXPIRY);
     }
 }

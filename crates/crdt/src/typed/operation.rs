@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use meridian_types::{Hlc, Millis, Mutation, broken};
 
-use super::number::CellWrite;
+use super::number::{CellWrite, mark_deleted};
 use super::sketch::Place;
-use crate::typed::{Format, Head, Kind, Mask, Part, Refused, Registers, Subkey, is_tombstone};
+use crate::typed::{Head, Kind, Mask, Part, Refused, Registers, Subkey, is_tombstone};
 use crate::{Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// A change of one row of a key, or of a field of a map.
@@ -124,26 +124,27 @@ impl Operation {
     /// # Errors
     /// What cannot be done to the value that is there.
     pub fn delta(&self, seen: &Seen<'_>) -> Result<Option<Delta>, Refused> {
-        self.delta_as(seen, Format::Release)
+        self.delta_in_lane(seen, 0)
     }
 
-    /// As [`Self::delta`], which writes [`Format::Release`], in a given format.
+    /// As [`Self::delta`]. Increments of one actor that may not see each other need different lanes,
+    /// which keeps them in separate runs.
     ///
     /// # Errors
     /// As [`Self::delta`].
-    pub fn delta_as(&self, seen: &Seen<'_>, format: Format) -> Result<Option<Delta>, Refused> {
-        let Some(value) = self.value(seen, format)? else { return Ok(None) };
+    pub fn delta_in_lane(&self, seen: &Seen<'_>, lane: u64) -> Result<Option<Delta>, Refused> {
+        let Some(value) = self.value(seen, lane)? else { return Ok(None) };
         let mut entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
         if matches!(self, Self::Delete | Self::Unscore(_)) {
-            CellWrite::of_value(seen, format).mark_deleted(&mut entry);
+            mark_deleted(&mut entry);
         }
         Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
     }
 
     /// The value of the new entry, `Some(None)` for a marker.
-    fn value(&self, seen: &Seen<'_>, format: Format) -> Result<Option<Option<Bytes>>, Refused> {
-        let value = || CellWrite::of_value(seen, format);
-        let score = || CellWrite::of_score(seen, format);
+    fn value(&self, seen: &Seen<'_>, lane: u64) -> Result<Option<Option<Bytes>>, Refused> {
+        let value = || CellWrite::of_value(seen, lane);
+        let score = || CellWrite::of_score(seen, lane);
         Ok(match self {
             Self::Clear | Self::Expire(_) => return self.head(seen),
             Self::Set(bytes) => value().assign(bytes.clone())?,

@@ -1,27 +1,16 @@
-//! Increments in the format of the first release, which a node writes until the whole cluster is
-//! upgraded. After that, slots are only reset and folded.
+//! Increments as early 0.1.0 stored them. They are only read, reset and folded.
 //!
-//! A slot holds one actor's running totals and is named by the dot that opened it. The actor
-//! continues a slot only while it is sure to find all its increments there. A clear takes states
-//! away, whether this replica knows the clear or only the writer of a sibling did, so a slot records
-//! what was known of both when it was opened.
+//! A slot holds one actor's running totals and is named by the dot that opened it. Slots of scores hold
+//! the bits of doubles, which sort like the numbers because they are never negative.
 
 use meridian_types::varint::{DecodeError, Reader, put_u64};
 
-use super::cell::Refused;
 use super::decimal::Decimal;
 use crate::{Actor, Dot};
 
 const WHAT: &str = "cell";
 /// The smallest encoded slot: its dot and four numbers.
 const SLOT_MIN_BYTES: usize = 10 + 4;
-
-/// An increment. Slots of scores hold the bits of doubles, which sort like the numbers because they
-/// are never negative.
-pub(super) enum Amount {
-    Whole(i64),
-    Score(f64),
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Slot {
@@ -119,13 +108,6 @@ impl Slots {
         self.left_out = self.left_out.max(other.left_out);
     }
 
-    /// Records that the next write replaces a cleared state.
-    pub(super) fn leave_out(&mut self, cleared: &Self) {
-        if cleared.were_used() {
-            self.left_out = self.left_out.max(cleared.left_out.saturating_add(1));
-        }
-    }
-
     pub(super) fn reset(&mut self) {
         for (_, slot) in &mut self.slots {
             (slot.added_seen, slot.removed_seen) = (slot.added, slot.removed);
@@ -144,32 +126,6 @@ impl Slots {
         };
         let taken = self.slots.extract_if(.., |(dot, _)| goes(dot.actor));
         taken.filter(|(_, slot)| slot.is_live()).map(|(dot, slot)| (dot, amount(slot))).collect()
-    }
-
-    /// Adds to the slot of the actor of `own`, or to a new slot if anything was cleared since that
-    /// one was opened. `hidden` is the digest of the masks, 0 if they are empty.
-    pub(super) fn count(&mut self, by: &Amount, own: Dot, hidden: u64) -> Result<(), Refused> {
-        let after = hidden.wrapping_add(self.left_out);
-        let is_own =
-            |(dot, slot): &&(Dot, Slot)| dot.actor == own.actor && slot.opened_after == after;
-        let name = self.slots.iter().rfind(is_own).map_or(own, |(dot, _)| *dot);
-        let slot = self.slot(name);
-        slot.opened_after = after;
-        match *by {
-            Amount::Whole(n) => {
-                let total = if n < 0 { &mut slot.removed } else { &mut slot.added };
-                *total = total.checked_add(n.unsigned_abs()).ok_or(Refused::Overflow)?;
-            }
-            Amount::Score(by) => {
-                let total = if by < 0.0 { &mut slot.removed } else { &mut slot.added };
-                let sum = f64::from_bits(*total) + by.abs();
-                if !sum.is_finite() {
-                    return Err(Refused::Overflow);
-                }
-                *total = sum.to_bits();
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>, with_clears: bool) {

@@ -24,6 +24,7 @@ mod folds;
 mod intents;
 mod lww;
 mod reclaimed;
+mod released;
 mod renewals;
 mod siblings;
 mod split;

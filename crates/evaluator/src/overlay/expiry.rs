@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use meridian_crdt::DotSet;
 use meridian_crdt::typed::label::{self, PassedDeadlines};
-use meridian_crdt::typed::{Format, Kind, Operation, Subkey};
+use meridian_crdt::typed::{Kind, Operation, Subkey};
 use meridian_types::Millis;
 
 use super::rows::RowId;
@@ -49,11 +49,6 @@ impl<S: Snapshot> Overlay<'_, S> {
         })
     }
 
-    /// Whether a string may store its TTL in its own row.
-    pub(crate) fn stores_own_ttl(&self, key: KeyId) -> bool {
-        self.keys[key].expiry.format(self.settings.format) != Format::Release
-    }
-
     /// Applies an operation to its row, unless it changes nothing. What it adds expires at `deadline`.
     pub(crate) fn write_until(
         &mut self,
@@ -62,7 +57,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         operation: &Operation,
         deadline: Option<Millis>,
     ) -> Result<(), Stop> {
-        let (subkey, format) = (operation.subkey(field.cloned()), self.settings.format);
+        let subkey = operation.subkey(field.cloned());
         match (operation, field) {
             (Operation::Clear, None) => {
                 self.write_head(key, |seen, expiry| Ok(Some(expiry.clear(seen))))
@@ -70,7 +65,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             (Operation::Expire(at), None) => {
                 let id = self.load(key, &single_row(None, Kind::Value))?;
                 let string = self.keys[key].rows[id].current().clone();
-                self.write_head(key, |seen, expiry| expiry.expire(seen, format, *at, &string))
+                self.write_head(key, |seen, expiry| expiry.expire(seen, *at, &string))
             }
             _ => self.write_row(key, &subkey, operation, deadline),
         }
@@ -86,17 +81,17 @@ impl<S: Snapshot> Overlay<'_, S> {
     ) -> Result<(), Stop> {
         check_element(&self.keys[key].name, subkey, operation, &self.settings.limits)
             .map_err(|error| Stop::Failed(error.into()))?;
-        let format = self.settings.format;
+        let lane = self.settings.lane;
         self.write_with(key, subkey, &DotSet::default(), |seen, expiry| {
-            expiry.delta((operation, subkey), seen, format, deadline)
+            expiry.delta((operation, subkey), seen, lane, deadline)
         })
     }
 
     /// Keeps a new key from inheriting the TTL of an emptied predecessor, and converts a TTL in the
     /// release format.
     pub(crate) fn prepare_head(&mut self, key: KeyId, exists: bool) -> Result<(), Stop> {
-        let (state, format) = (&self.keys[key], self.settings.format);
-        if !state.expiry.needs_preparing(format, exists) {
+        let state = &self.keys[key];
+        if !state.expiry.needs_preparing(exists) {
             return Ok(());
         }
         let spared = match state.expiry.has_ended() {
@@ -107,7 +102,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             key,
             &Subkey::head(None),
             &spared.map_err(Stop::Aborted)?,
-            |seen, expiry| expiry.prepare(seen, format, exists),
+            |seen, expiry| expiry.prepare(seen, exists),
         )
     }
 }

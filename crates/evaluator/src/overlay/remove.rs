@@ -37,9 +37,6 @@ impl<S: Snapshot> Overlay<'_, S> {
     /// The most rows to remove with tombstones, whose cost does not depend on the rows that stay.
     /// They leave a quarter of the group's room to later commands.
     pub(crate) fn most_tombstones(&self, key: KeyId) -> usize {
-        if !self.stores_own_ttl(key) {
-            return usize::MAX;
-        }
         let each = TOMBSTONE_BYTES
             + self.keys[key].name.len()
             + 20 * self.snapshot.clock().dots().actors().count();

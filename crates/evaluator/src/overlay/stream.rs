@@ -152,9 +152,9 @@ impl<S: Snapshot> Overlay<'_, S> {
             check_element(&self.keys[key].name, &subkey, operation, &self.settings.limits)
                 .map_err(|error| Stop::Failed(error.into()))?;
             let progress = Operation::Assign(next.encode_with_anchors(&before.anchors));
-            let format = self.settings.format;
+            let lane = self.settings.lane;
             return self.write_with(key, &subkey, &DotSet::default(), |seen, expiry| {
-                let delta = expiry.delta((&progress, &subkey), seen, format, deadline)?;
+                let delta = expiry.delta((&progress, &subkey), seen, lane, deadline)?;
                 Ok(delta.map(|delta| before.spare(delta, seen.row)))
             });
         }

@@ -1,7 +1,7 @@
 //! Writes of one row, with and without an overlay.
 
 use meridian_base::random::SplitMix64;
-use meridian_crdt::typed::{Format, Operation};
+use meridian_crdt::typed::Operation;
 use meridian_evaluator::{Evaluation, Settings, write_one_row};
 use meridian_service::{Change, Expiry, Put, PutItem, Request, Shows};
 use meridian_types::{Millis, RowKey};
@@ -45,8 +45,7 @@ fn the_short_way_gives_the_same_replies_and_deltas() {
         let (at, now, number) = (random.index(2), START.plus(10 * round as u64), round / 20);
         let request = random_write(random, (&number.to_string(), number % 4), now);
         let (program, mut settings) = ([request.clone()], Settings::new(&name, now));
-        (settings.format, settings.default_expiry) =
-            (Format::InLane(random.below(2)), Some(now.plus(25)));
+        (settings.lane, settings.default_expiry) = (random.below(2), Some(now.plus(25)));
         replicas[at].now.set(now);
         replicas[at].with_source(|source| {
             let Some(done) = write_one_row(source, &settings, &key_commands(&program)) else {
@@ -77,7 +76,7 @@ fn increments_in_different_lanes_all_count_on_a_key_with_a_ttl() {
     let mut settings = Settings::new(&name, START);
     // The second does not see the first, as when it overtakes an undecided one.
     let deltas = [(0, 20), (1, 300)].map(|(lane, by)| {
-        settings.format = Format::InLane(lane);
+        settings.lane = lane;
         replica.with_source(|source| {
             source.held_dots = lane;
             let mut evaluation = Evaluation::new(source, settings);

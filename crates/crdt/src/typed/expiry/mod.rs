@@ -36,8 +36,6 @@ pub struct Expiry {
     generations: Vec<Generation>,
     horizon: Millis,
     expired: Expired,
-    /// Whether the head row has the current format.
-    is_current: bool,
 }
 
 /// The elements of a collection that have expired. It changes only when a deadline passes or the head
@@ -115,7 +113,6 @@ impl Expiry {
         for entry in head {
             let Some(lifetime) = lifetime_of(entry)? else { continue };
             let Lifetime { rule, generations, floor, horizon } = lifetime;
-            all.is_current = true;
             all.horizon = all.horizon.max(horizon);
             ended = ended.max(floor);
             match rule {

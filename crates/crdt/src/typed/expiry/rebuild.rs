@@ -15,9 +15,7 @@ use crate::typed::bounded::{self, Counter};
 use crate::typed::decimal::Decimal;
 use crate::typed::number::CellWrite;
 use crate::typed::stream::{self, HEADER, Header, Section};
-use crate::typed::{
-    Cell, Element, Format, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey,
-};
+use crate::typed::{Cell, Element, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey};
 use crate::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What one stage of a number contributes.
@@ -71,7 +69,7 @@ impl<'a> Rebuild<'a> {
         if expiry.whole_key.is_some() {
             let ((dot, stamp), spared) = (mint(), &DotSet::default());
             let seen = Seen { row: &head, masks: &[&mask], clock, dot, stamp, spared };
-            if let Some(delta) = expiry.prepare(&seen, Format::Current, !expiry.has_ended())? {
+            if let Some(delta) = expiry.prepare(&seen, !expiry.has_ended())? {
                 head.apply(ConflictPolicy::Typed, delta.clone());
                 expiry = Expiry::at(head.entries(), now)?;
                 deltas.push((Subkey::head(None), delta));
@@ -156,8 +154,8 @@ impl<'a> Rebuild<'a> {
                     let (masks, spared) = (&[&self.mask, &field_mask], &DotSet::default());
                     let seen = Seen { row, masks, clock: self.clock, dot, stamp, spared };
                     let write = match is_score {
-                        true => CellWrite::of_score(&seen, Format::Current),
-                        false => CellWrite::of_value(&seen, Format::Current),
+                        true => CellWrite::of_score(&seen, 0),
+                        false => CellWrite::of_value(&seen, 0),
                     };
                     write.assign(value)?.flatten().unwrap_or_default()
                 }

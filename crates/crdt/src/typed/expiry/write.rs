@@ -7,8 +7,8 @@ use meridian_types::varint::DecodeError;
 use meridian_types::{Hlc, Millis};
 
 use super::lifetime::{Generation, Lifetime, Rule};
-use super::{Expiry, has_value, lifetime_of, written_under};
-use crate::typed::{Format, Head, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
+use super::{Expiry, has_value, lifetime_of};
+use crate::typed::{Head, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use crate::{Context, Delta, Dot, DotSet, Entry, Row};
 
 /// The most expired entries that an increment leaves in its row, for a late renewal to revive.
@@ -17,37 +17,30 @@ const KEPT_ENTRIES: usize = 2;
 const KEPT_BYTES: usize = 1_024;
 
 impl Expiry {
-    /// The format of this key's expiry. Data in the current format proves that every node is upgraded.
-    #[must_use]
-    pub fn format(&self, allowed: Format) -> Format {
-        if self.is_current && allowed == Format::Release { Format::Current } else { allowed }
-    }
-
-    /// [`Operation::delta_as`] for any row but the key's head. The write does not see what has
+    /// [`Operation::delta_in_lane`] for any row but the key's head. The write does not see what has
     /// expired, and itself expires at `deadline`.
     ///
     /// # Errors
-    /// As [`Operation::delta_as`].
+    /// As [`Operation::delta_in_lane`].
     pub fn delta(
         &self,
         (operation, subkey): (&Operation, &Subkey),
         seen: &Seen<'_>,
-        format: Format,
+        lane: u64,
         deadline: Option<Millis>,
     ) -> Result<Option<Delta>, Refused> {
-        let format = self.format(format);
         let cleared = match seen.masks {
             [mask] => Cow::Borrowed(*mask),
             masks => Cow::Owned(union(masks)),
         };
         let mut delta = match self.mask_of(&cleared, subkey, seen.row)? {
-            Cow::Borrowed(_) => operation.delta_as(seen, format)?,
+            Cow::Borrowed(_) => operation.delta_in_lane(seen, lane)?,
             Cow::Owned(mask) => {
                 let kept = self.kept(operation, subkey, seen.row, &cleared)?;
                 let others = seen.row.entries().iter().filter(|entry| !kept.contains(entry.dot));
                 let row = Row::new(others.cloned(), seen.row.context().clone());
                 let seen = Seen { row: &row, masks: &[&mask], ..*seen };
-                operation.delta_as(&seen, format)?.map(|delta| sparing(delta, &row, &kept))
+                operation.delta_in_lane(&seen, lane)?.map(|delta| sparing(delta, &row, &kept))
             }
         };
         if let Some(Delta { entry, .. }) = &mut delta
@@ -115,14 +108,9 @@ impl Expiry {
     pub fn expire(
         &self,
         seen: &Seen<'_>,
-        format: Format,
         until: Option<Millis>,
         string: &Row,
     ) -> Result<Option<Delta>, Refused> {
-        let has_own_ttl = string.entries().iter().any(|entry| written_under(entry).is_some());
-        if self.format(format) == Format::Release && !has_own_ttl {
-            return Operation::Expire(until).delta(seen);
-        }
         let (mask, mut lifetime) = (key_mask(seen), self.lifetime());
         // The head does not record a string that ended by its own TTL, and the rule must not revive it.
         let subkey = Subkey { field: None, part: Part::Row(Kind::Value, Bytes::new()) };
@@ -137,10 +125,9 @@ impl Expiry {
 
     /// Whether a write that adds something to the key must be preceded by [`Self::prepare`].
     #[must_use]
-    pub fn needs_preparing(&self, format: Format, exists: bool) -> bool {
+    pub fn needs_preparing(&self, exists: bool) -> bool {
         match (self.whole_key, exists) {
-            (Some(_), true) => self.format(format) != Format::Release,
-            (Some(_), false) => true,
+            (Some(_), _) => true,
             (None, true) => false,
             (None, false) => self.pending.iter().any(|rule| rule.until.is_some()),
         }
@@ -152,20 +139,12 @@ impl Expiry {
     ///
     /// # Errors
     /// As [`Self::expire`].
-    pub fn prepare(
-        &self,
-        seen: &Seen<'_>,
-        format: Format,
-        exists: bool,
-    ) -> Result<Option<Delta>, Refused> {
+    pub fn prepare(&self, seen: &Seen<'_>, exists: bool) -> Result<Option<Delta>, Refused> {
         if exists {
-            return self.expire(seen, format, self.whole_key, &Row::default());
+            return self.expire(seen, self.whole_key, &Row::default());
         }
         let mut lifetime = self.lifetime();
         if let Some(ended) = self.whole_key.filter(|_| self.has_ended()) {
-            if self.format(format) == Format::Release {
-                return Ok(Some(self.clear(seen)));
-            }
             let dots = seen.clock.dots().difference(seen.spared);
             lifetime.generations.push(Generation { ended, dots });
         }

@@ -7,8 +7,6 @@
 //! IDs from the clock do not repeat, so they share one incarnation for each table. Any other ID needs
 //! a unique one, which ends when the header forgets its last ID.
 
-use std::num::NonZeroU64;
-
 use bytes::Bytes;
 use meridian_types::Millis;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -31,7 +29,7 @@ const fn is_unique(incarnation: StreamId) -> bool {
 }
 
 impl Header {
-    /// The origin to which a datacenter or node appends. Release 0.1.1 uses the writer itself.
+    /// The origin to which a datacenter or node appends. Without an incarnation, it is the writer.
     #[must_use]
     pub fn origin_of(&self, writer: u32) -> u32 {
         let slot = slot_of(writer);
@@ -44,26 +42,23 @@ impl Header {
         writers.map(|it| self.origin_of(*it)).map(|origin| (origin, self.last_of(origin)))
     }
 
-    /// Records a writer's new entry, and returns it. `table` is the table's incarnation, or `None`
-    /// to write as release 0.1.1 did.
+    /// Records a writer's new entry, and returns it. `table` is the table's incarnation.
     pub fn append_as(
         &mut self,
-        (writer, table): (u32, Option<NonZeroU64>),
+        (writer, table): (u32, u64),
         now: Millis,
         id: StreamId,
         fields: Vec<Bytes>,
     ) -> Entry {
         let slot = slot_of(writer);
         self.appended.entry(writer).or_default();
-        if let Some(table) = table {
-            let shared = Appended { last: StreamId::new(0, table.get()), count: 0 };
-            let incarnation = self.appended.entry(slot).or_insert(shared).last;
-            let may_repeat = !is_unique(incarnation) && id.millis() != now.0;
-            if may_repeat || id <= self.last_of(origin_in(slot, incarnation)) {
-                let hash = table.get() ^ xxh3_64(&id.0.to_be_bytes());
-                let hash = fields.iter().fold(hash, |hash, it| xxh3_64_with_seed(it, hash));
-                self.begin_incarnation(slot, StreamId::new(now.0, hash));
-            }
+        let shared = Appended { last: StreamId::new(0, table), count: 0 };
+        let incarnation = self.appended.entry(slot).or_insert(shared).last;
+        let may_repeat = !is_unique(incarnation) && id.millis() != now.0;
+        if may_repeat || id <= self.last_of(origin_in(slot, incarnation)) {
+            let hash = table ^ xxh3_64(&id.0.to_be_bytes());
+            let hash = fields.iter().fold(hash, |hash, it| xxh3_64_with_seed(it, hash));
+            self.begin_incarnation(slot, StreamId::new(now.0, hash));
         }
         // Readers must wait for an ended origin before they take the entries that continue it.
         let current = Vec::from_iter(self.writers().map(|it| it.0));
@@ -75,12 +70,7 @@ impl Header {
 
     /// Sets the last ID, as `XSETID` does. If that lowers it, the writer's next origin is decided now,
     /// so that groups can get a cursor for it.
-    pub fn set_last(
-        &mut self,
-        (writer, table): (u32, Option<NonZeroU64>),
-        now: Millis,
-        id: StreamId,
-    ) {
+    pub fn set_last(&mut self, (writer, table): (u32, u64), now: Millis, id: StreamId) {
         let before = self.clone();
         for (origin, appended) in &mut self.appended {
             if !Derived::Incarnation.includes(*origin) {
@@ -89,8 +79,8 @@ impl Header {
         }
         self.last = id;
         self.inherit_incarnations(&before);
-        if let Some(table) = table.filter(|_| id < before.last) {
-            self.begin_incarnation(slot_of(writer), StreamId::new(now.0, table.get()));
+        if id < before.last {
+            self.begin_incarnation(slot_of(writer), StreamId::new(now.0, table));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Clients that pass each put's shortened context to the next, on one key and through any replica.
 
-use meridian_crdt::{DotSet, Shortening};
+use meridian_crdt::Shortening;
 
 use super::*;
 
@@ -105,7 +105,8 @@ fn run(seed: u64, variant: Variant) -> Option<usize> {
             }
             6..9 => world.write_other_key(at),
             9..11 if folds => {
-                world.keeps_parts = variant == Variant::ProvisionalFolds || step % 3 > 0;
+                let keeps_parts = variant == Variant::ProvisionalFolds || step % 3 > 0;
+                world.version = if keeps_parts { Version::WithParts } else { Version::Current };
                 world.fold_all(at);
             }
             11..18 => world.pull(at, (at + 1 + random.index(2)) % 3),

@@ -10,12 +10,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_base::random::SplitMix64;
+use meridian_crdt::rollback::{Reason, RolledBack};
 use meridian_crdt::typed::items;
 use meridian_crdt::{
-    Actor, Baseline, ConflictPolicy, Context, Delta, Dot, Entry, Renewal, Row, RowVersion,
+    Actor, Baseline, ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Renewal, Row, RowVersion,
     VnodeClock,
 };
-use meridian_types::{Hlc, Incarnation, Millis, NodeId};
+use meridian_types::{Hlc, Incarnation, Millis, ModuleId, NodeId};
+
+use crate::released::folds::Version;
 
 const POLICY: ConflictPolicy = ConflictPolicy::Siblings;
 
@@ -33,7 +36,8 @@ struct World {
     /// The contents of every final fold.
     folded: Vec<Numbers>,
     now: Millis,
-    keeps_parts: bool,
+    /// The version of the next fold records.
+    version: Version,
 }
 
 impl World {
@@ -105,14 +109,15 @@ impl World {
     }
 
     fn fold(&mut self, at: usize, chosen: &Context) {
+        let row = self.replicas[at].row.clone();
         for fold in self.replicas[at].plan_folds(chosen, u64::MAX, self.now) {
-            let fold = if self.keeps_parts { fold.provisional() } else { Some(fold) };
-            let Some(fold) = fold else { continue };
             let (merged, record) = (numbers(&fold.values()), self.next_dot(at));
             let bytes = merged.iter().flat_map(|it| it.to_be_bytes()).collect();
             let dot = Dot::new(record.actor, record.counter + 1);
-            self.send(at, vec![fold.record_delta(record, dot), fold.value_delta(dot, bytes)]);
-            self.folded.extend((!self.keeps_parts).then_some(merged));
+            let record = fold.record_delta(record, dot);
+            let Some(record) = self.version.convert(record, &row) else { continue };
+            self.send(at, vec![record, fold.value_delta(dot, bytes)]);
+            self.folded.extend((self.version != Version::WithParts).then_some(merged));
         }
     }
 
@@ -183,8 +188,11 @@ fn random_histories_converge_and_lose_nothing_that_no_client_replaced() {
                     let dots = world.replicas[at].row.entries().iter().map(|entry| entry.dot);
                     let chosen = dots.filter(|_| random.index(4) > 0).collect();
                     let before = world.read(at, 0);
-                    world.keeps_parts =
-                        [false, true, step % 3 > 0][usize::try_from(seed % 3).unwrap()];
+                    world.version = match (seed % 3, step % 6) {
+                        (0, _) | (2, 0) => Version::Current,
+                        (2, 3) => Version::Unmarked,
+                        _ => Version::WithParts,
+                    };
                     world.fold(at, &chosen);
                     assert!(world.read(at, 0).is_subset(&before), "seed {seed}");
                 }
@@ -295,11 +303,17 @@ fn a_record_has_a_fixed_encoding() {
     let part = |number: u8| [&actor[..], &[number], &[0; 8], &[2, 0, number]].concat();
     let version_1 = [&b"\xfffold\0\x01"[..], &fields].concat();
     let version_2 = [&b"\xfffold\0\x02"[..], &fields, &[42], &part(1), &part(2)].concat();
-    for (keeps_parts, bytes) in [(false, Bytes::from(version_1)), (true, version_2.into())] {
-        let mut world = World { keeps_parts, ..two_values(Some(100)) };
+    let version_3 = [&b"\xfffold\0\x03"[..], &fields, &[0]].concat();
+    for (version, bytes) in [
+        (Version::Unmarked, Bytes::from(version_1)),
+        (Version::WithParts, version_2.into()),
+        (Version::Current, version_3.into()),
+    ] {
+        let mut world = World { version, ..two_values(Some(100)) };
         world.fold_all(0);
         let record = &world.sent[2][0].entry;
         assert_eq!(record.value.as_ref(), Some(&bytes));
+        assert_eq!(record.describes_fold(), Some(world.sent[2][1].entry.dot));
         for length in 0..bytes.len() {
             let cut = Entry { value: Some(bytes.slice(..length)), ..record.clone() };
             assert_eq!(cut.describes_fold(), None);
@@ -308,8 +322,42 @@ fn a_record_has_a_fixed_encoding() {
 }
 
 #[test]
+fn a_fold_without_marks_counts_for_a_rollback_by_its_timestamp() {
+    let rolled_back = RolledBack::new(ModuleId([1; 32]), Millis(100)..=Millis(200));
+    let reason = |world: &World| {
+        let found = rolled_back.unrestored(&world.replicas[0].row, &DotSet::default(), Millis(300));
+        found.map(|(reason, _)| reason)
+    };
+    for version in [Version::Unmarked, Version::WithParts] {
+        for (at, expected) in
+            [(50, Reason::Unknown), (150, Reason::MaybeFolded), (250, Reason::Unknown)]
+        {
+            let mut world = World { version, now: Millis(at), ..World::default() };
+            (1..=2).for_each(|number| world.put(0, number, None));
+            world.fold_all(0);
+            assert_eq!(reason(&world), Some(expected), "{version:?} at {at}");
+            world.version = Version::Current;
+            world.put(0, 3, None);
+            world.fold_all(0);
+            assert_eq!(reason(&world), Some(expected), "{version:?} at {at}, folded again");
+        }
+    }
+}
+
+#[test]
+fn no_context_covers_a_provisional_fold_only_partly() {
+    for (version, is_partial) in [(Version::Unmarked, true), (Version::WithParts, false)] {
+        let mut world = World { version, ..two_values(None) };
+        world.put(0, 3, None);
+        world.fold_all(0);
+        let (row, seen) = (&world.replicas[0].row, world.context(1));
+        assert_eq!(row.is_partly_covered_by(&seen, &DotSet::default(), world.now), is_partial);
+    }
+}
+
+#[test]
 fn a_late_delete_removes_the_earlier_parts_of_a_provisional_fold() {
-    let mut world = World { keeps_parts: true, now: Millis(10), ..two_values(None) };
+    let mut world = World { version: Version::WithParts, now: Millis(10), ..two_values(None) };
     world.put(0, 3, None);
     world.fold_all(0);
     let context = world.replicas[0].row.context_as_of(&world.context(0), Hlc::new(Millis(5), 0));
@@ -319,7 +367,7 @@ fn a_late_delete_removes_the_earlier_parts_of_a_provisional_fold() {
 
 #[test]
 fn a_fold_is_discarded_if_a_part_is_replaced_during_its_merge() {
-    let mut world = World { keeps_parts: true, ..two_values(None) };
+    let mut world = World { version: Version::WithParts, ..two_values(None) };
     world.put(0, 3, None);
     world.fold_all(0);
     let fold = world.replicas[0].plan_folds(&world.context(0), 0, world.now).remove(0);
@@ -330,7 +378,7 @@ fn a_fold_is_discarded_if_a_part_is_replaced_during_its_merge() {
 
 #[test]
 fn a_range_tombstone_splits_a_provisional_fold() {
-    let mut world = World { keeps_parts: true, ..two_values(None) };
+    let mut world = World { version: Version::WithParts, ..two_values(None) };
     world.put(0, 3, None);
     world.fold_all(0);
     let (stored, hidden) = (&world.replicas[0], world.replicas[1].clock.dots());
@@ -343,7 +391,7 @@ fn a_range_tombstone_splits_a_provisional_fold() {
 
 #[test]
 fn dropping_an_expired_write_revives_no_part_that_it_replaced() {
-    let mut world = World { keeps_parts: true, ..two_values(None) };
+    let mut world = World { version: Version::WithParts, ..two_values(None) };
     world.put(0, 3, None);
     world.fold_all(0);
     let expired = world.next_dot(0);
@@ -357,7 +405,7 @@ fn dropping_an_expired_write_revives_no_part_that_it_replaced() {
 fn a_concurrent_renewal_shortens_exactly_the_parts_that_it_saw() {
     // The renewal names the writes, or a fold that the other replica lacks or has folded again.
     for (is_folded, is_delivered) in [(false, false), (true, false), (true, true)] {
-        let mut world = World { keeps_parts: true, ..two_values(None) };
+        let mut world = World { version: Version::WithParts, ..two_values(None) };
         if is_folded {
             world.fold_all(0);
         }
@@ -379,7 +427,7 @@ fn a_concurrent_renewal_shortens_exactly_the_parts_that_it_saw() {
 
 #[test]
 fn the_longest_concurrent_renewal_of_a_part_wins() {
-    let mut world = World { keeps_parts: true, ..two_values(None) };
+    let mut world = World { version: Version::WithParts, ..two_values(None) };
     world.renew(0, 50);
     world.fold_all(2);
     world.renew(2, 70);
@@ -391,8 +439,8 @@ fn the_longest_concurrent_renewal_of_a_part_wins() {
 
 #[test]
 fn a_renewal_of_parts_has_a_fixed_encoding() {
-    let [mut expected, actual] = [false, true].map(|keeps_parts| {
-        let mut world = World { keeps_parts, ..two_values(None) };
+    let [mut expected, actual] = [Version::Current, Version::WithParts].map(|version| {
+        let mut world = World { version, ..two_values(None) };
         world.fold_all(0);
         world.renew(0, 50);
         world.sent[3][0].entry.renewal().unwrap().to_bytes().to_vec()
@@ -404,7 +452,7 @@ fn a_renewal_of_parts_has_a_fixed_encoding() {
 
 #[test]
 fn a_renewal_does_not_shorten_parts_that_were_extended_before_their_fold() {
-    let mut world = World { keeps_parts: true, ..two_values(Some(100)) };
+    let mut world = World { version: Version::WithParts, ..two_values(Some(100)) };
     world.renew(0, 50);
     world.put(1, 3, None);
     world.renew(1, 200);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{
-    Element, Format, Head, Horizon, Mask, Operation, Reclaim, Seen, Subkey, goes_with_row,
-    needs_reset, reset_cleared,
+    Element, Head, Horizon, Mask, Operation, Reclaim, Seen, Subkey, goes_with_row, needs_reset,
+    reset_cleared,
 };
 use meridian_crdt::{Actor, ConflictPolicy, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{Hlc, Incarnation, Millis, NodeId};
@@ -85,7 +85,7 @@ impl Replica {
 
     pub(super) fn run(&mut self, command: Command, stamp: Hlc) -> Option<(usize, Delta)> {
         let (place, operation) = self.operation(command);
-        self.write(place, stamp, |seen| operation.delta_as(seen, Format::Current).unwrap())
+        self.write(place, stamp, |seen| operation.delta(seen).unwrap())
     }
 
     /// Resets the counter before a clear.

@@ -23,14 +23,19 @@ pub(crate) fn run(replica: &mut Replica, command: &str, now: Millis) -> Result<V
         return Ok(replica.begin_life()?.into_iter().collect());
     }
     let is_there = replica.kind(None, now).is_some();
-    let (expiry, format) = (replica.expiry(now), replica.format());
+    let expiry = replica.expiry(now);
     let (field, mut operations) = operations(replica, command, now);
     let adds = !matches!(
         operations.first(),
         None | Some(Operation::Expire(_) | Operation::Clear | Operation::Delete)
     );
-    if adds && expiry.needs_preparing(format, is_there) {
-        sent.extend(replica.write_head(|seen| expiry.prepare(seen, format, is_there).unwrap()));
+    if adds && expiry.needs_preparing(is_there) {
+        // Early 0.1.0 keeps the deadline of a live key as it is, and clears a key that has ended.
+        sent.extend(match (replica.is_upgraded, is_there) {
+            (false, true) => None,
+            (false, false) if expiry.has_ended() => replica.write_head(|it| Some(expiry.clear(it))),
+            _ => replica.write_head(|seen| expiry.prepare(seen, is_there).unwrap()),
+        });
     }
     replica.writes_under = match replica.kind(None, now) {
         None => None,

@@ -127,7 +127,7 @@ fn an_addition_that_is_not_written_loses_to_a_removal() {
 
 #[test]
 fn what_is_hidden_goes_with_what_is_shown() {
-    let (mut here, mut there) = (Replica::new(1), Replica::new(2));
+    let (mut here, mut there) = (Replica::upgraded(1), Replica::upgraded(2));
     run(&mut here, "SET 7", NOW).unwrap();
     run(&mut there, "SADD a", NOW).unwrap();
     here.pull(&there, usize::MAX);

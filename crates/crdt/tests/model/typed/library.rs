@@ -16,8 +16,11 @@ struct Pair {
 }
 
 fn pairs() -> Vec<Pair> {
-    let new =
-        |node| Pair { ours: Replica::new(node), members: Orswot::new(), count: PNCounter::new() };
+    let new = |node| Pair {
+        ours: Replica::upgraded(node),
+        members: Orswot::new(),
+        count: PNCounter::new(),
+    };
     (0..3).map(new).collect()
 }
 

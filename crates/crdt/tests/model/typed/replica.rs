@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{
-    Element, Expiry, Format, Head, Kind, Mask, Operation, Part, Reading, Refused, Seen, Subkey,
-    Tally, estimate,
+    Element, Expiry, Head, Kind, Mask, Operation, Part, Reading, Refused, Seen, Subkey, Tally,
+    estimate,
 };
 use meridian_crdt::{ConflictPolicy, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{Hlc, Millis};
 
 use super::laws::Mutation;
+use crate::released::cells;
 use crate::support::life;
 
 const POLICY: ConflictPolicy = ConflictPolicy::Siblings;
@@ -35,7 +36,7 @@ pub(crate) struct Replica {
     /// How many elements there are, kept by differences.
     tally: Tally,
     pub(crate) broken: Option<Mutation>,
-    /// Whether it writes the current format.
+    /// Whether it writes the current format, and not that of early 0.1.0.
     pub(crate) is_upgraded: bool,
     /// Its wall clock.
     pub(crate) now: Millis,
@@ -93,10 +94,6 @@ impl Replica {
     pub(crate) fn deadline(&self, now: Millis) -> Option<Millis> {
         let (first, _) = self.shown(now).into_iter().next()?;
         self.expiry(now).deadline(&self.mask(&first), &first, &self.row(&first)).unwrap()
-    }
-
-    pub(crate) const fn format(&self) -> Format {
-        if self.is_upgraded { Format::Current } else { Format::Release }
     }
 
     /// Mints and applies the delta that `write` makes of the key's head row.
@@ -169,32 +166,35 @@ impl Replica {
             stamp: self.stamp.next(),
             spared,
         };
-        let (format, expiry) = (self.format(), self.expiry(self.now));
+        let expiry = self.expiry(self.now);
         let delta = match (operation, &subkey.field) {
             (Operation::Clear, None) => Some(expiry.clear(&seen)),
+            _ if !self.is_upgraded => cells::delta(operation, &seen)?,
             (Operation::Expire(at), None) => {
-                expiry.expire(&seen, format, *at, &self.row(&Operation::Delete.subkey(None)))?
+                expiry.expire(&seen, *at, &self.row(&Operation::Delete.subkey(None)))?
             }
-            _ => expiry.delta((operation, &subkey), &seen, format, self.writes_under)?,
+            _ => expiry.delta((operation, &subkey), &seen, 0, self.writes_under)?,
         };
         let Some(mut delta) = delta else { return Ok(None) };
         match (self.broken, operation) {
             (Some(Mutation::ShareSlots), Operation::Add(_)) => {
                 let one = Dot::new(life(usize::MAX >> 33, 0), 1);
-                let value = operation.delta(&Seen { dot: one, ..seen })?;
+                let value = cells::delta(operation, &Seen { dot: one, ..seen })?;
                 delta.entry.value = value.and_then(|delta| delta.entry.value);
             }
             (Some(Mutation::CountOnWhatWasCleared), Operation::Add(_)) => {
-                let value =
-                    operation.delta(&Seen { row: &self.left(&subkey), masks: &[], ..seen })?;
+                let value = cells::delta(
+                    operation,
+                    &Seen { row: &self.left(&subkey), masks: &[], ..seen },
+                )?;
                 delta.entry.value = value.and_then(|delta| delta.entry.value);
             }
             (Some(Mutation::LeaveOutSilently), Operation::Add(_)) => {
-                let value = operation.delta(&Seen { row: &self.left(&subkey), ..seen })?;
+                let value = cells::delta(operation, &Seen { row: &self.left(&subkey), ..seen })?;
                 delta.entry.value = value.and_then(|delta| delta.entry.value);
             }
             (Some(Mutation::WriteUnseen), Operation::Set(_)) => {
-                let value = operation.delta(&Seen { row: &Row::default(), ..seen })?;
+                let value = cells::delta(operation, &Seen { row: &Row::default(), ..seen })?;
                 delta.entry.value = value.and_then(|delta| delta.entry.value);
             }
             (Some(Mutation::AddOnlyWhatIsMissing), Operation::Insert(_)) => {

@@ -207,8 +207,9 @@ fn encode_served(served: Served) -> Bytes {
             out.put_u8(is_complete.into());
             out.put_u32(writer.origin);
             out.put_u32(writer.lane);
-            if let Some(table) = writer.table {
-                out.put_u64(table.get());
+            // Only the opening of a stream names its writer.
+            if writer.table != 0 {
+                out.put_u64(writer.table);
             }
             Ok(Results::Replies(out.freeze()))
         }
@@ -233,7 +234,7 @@ pub(super) fn decode_served(answer: Bytes) -> Option<Served> {
             writer: StreamWriter {
                 origin: input.try_get_u32().ok()?,
                 lane: input.try_get_u32().ok()?,
-                table: input.try_get_u64().ok().and_then(|it| it.try_into().ok()),
+                table: input.try_get_u64().unwrap_or_default(),
             },
         }),
     }))

@@ -266,7 +266,7 @@ async fn set_id(
         let highest = id.max(group.last_delivered);
         group.cursors.values_mut().for_each(|cursor| *cursor = highest.min(*cursor));
         // As in Redis, it does not go back for the IDs that it has delivered.
-        if highest > id && stream.writer.table.is_some() {
+        if highest > id {
             group.cursors.insert(stream.origin(), highest);
         }
     }

@@ -22,7 +22,6 @@ mod wanted;
 use std::sync::Arc;
 
 use meridian_command::Transaction;
-use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, VnodeClock};
 use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write, write_one_row};
 use meridian_service::{
@@ -181,7 +180,7 @@ impl Evaluator {
             }
             let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
-            settings.format = Format::InLane(overtakes.into());
+            settings.lane = overtakes.into();
             let uncommitted = self.run(snapshot, settings, transaction)?;
             commit(snapshot, transaction, first, uncommitted)
                 .map(Attempt::Done)

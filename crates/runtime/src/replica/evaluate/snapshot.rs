@@ -1,7 +1,6 @@
 //! Presents a slot transaction of the store as the evaluator's snapshot.
 
 use std::cell::RefCell;
-use std::num::NonZeroU64;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
@@ -176,8 +175,8 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();
         let (def, name) = (&self.table.def, &self.evaluator.env.options().cluster);
         let seed = xxh3_64_with_seed(name.as_bytes(), def.id.0.into());
-        let table = NonZeroU64::MIN | xxh3_64_with_seed(&def.version.stamp.0.to_be_bytes(), seed);
-        StreamWriter { origin: own.0.into(), lane, table: Some(table) }
+        let table = 1 | xxh3_64_with_seed(&def.version.stamp.0.to_be_bytes(), seed);
+        StreamWriter { origin: own.0.into(), lane, table }
     }
 
     fn datacenters(&self) -> &dyn Datacenters {

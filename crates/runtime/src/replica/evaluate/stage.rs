@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use meridian_command::{Action, KeyCommand, Transaction, ValueCommand};
-use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, Entry, Row};
 use meridian_evaluator::{Evaluation, Stop, new_deadline};
 use meridian_service::{Outcome, PutOutcome, RequestError, Results, TransactionOutcome};
@@ -42,7 +41,7 @@ impl Evaluator {
                 return Ok(Attempt::Done(retried));
             }
             settings.read_only = transaction.read_only;
-            settings.format = Format::InLane(lane);
+            settings.lane = lane;
             let Uncommitted { results, mut writes, .. } =
                 self.run(snapshot, settings, transaction)?;
             // The receipt must exist only if the batch commits, so it travels as a delta.

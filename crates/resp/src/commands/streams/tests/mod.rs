@@ -4,4 +4,5 @@ mod cases;
 mod copies;
 mod incarnations;
 mod model;
+mod released;
 mod world;

@@ -1,7 +1,6 @@
 //! Three datacenters with one replica each, and the deltas that are in flight between them.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
@@ -19,6 +18,7 @@ use meridian_types::{Hlc, Incarnation, Millis, NodeId, RowName};
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame as Frame;
 
+use super::released::WithoutIncarnations;
 use crate::codec::program::{self, Job};
 use crate::codec::reply::Protocol;
 use crate::commands::interpreter::RedisInterpreter;
@@ -35,7 +35,7 @@ pub(super) type Deltas = Vec<(Name, Delta)>;
 #[derive(Default)]
 pub(super) struct Replica {
     id: u32,
-    table: Option<NonZeroU64>,
+    table: u64,
     pub(super) rows: BTreeMap<Name, Row>,
     clock: VnodeClock,
     stamp: Hlc,
@@ -73,6 +73,7 @@ pub(super) struct World {
     pub(super) is_at_one: bool,
     /// Printed if the test fails.
     pub(super) log: Vec<String>,
+    is_upgraded: bool,
     interpreter: RedisInterpreter,
 }
 
@@ -85,17 +86,19 @@ impl World {
 
     /// Gives writers incarnations, in the table with this number.
     pub(super) fn upgrade(&mut self, table: u64) {
-        self.dcs.iter_mut().for_each(|dc| dc.table = NonZeroU64::new(table));
+        self.dcs.iter_mut().for_each(|dc| dc.table = table);
+        self.is_upgraded = true;
     }
 
-    /// A cluster in which a node still runs release 0.1.1.
+    /// A cluster that writes as release 0.1.1 does.
     pub(super) fn before_upgrade() -> Self {
         let shared = Shared::new(Arc::default(), ScriptMetrics::default());
         Self {
-            dcs: [0, 1, 2].map(|id| Replica { id, ..Replica::default() }),
+            dcs: [0, 1, 2].map(|id| Replica { id, table: 1, ..Replica::default() }),
             now: Millis(1_000),
             is_at_one: false,
             log: Vec::new(),
+            is_upgraded: false,
             interpreter: RedisInterpreter(Arc::new(shared)),
         }
     }
@@ -134,7 +137,12 @@ impl World {
             }
             Program::List(command) => evaluation.run_list(command),
             Program::Commands(input) => {
-                evaluation.run_on_slot(|table, slot| self.interpreter.run(table, input, slot))
+                evaluation.run_on_slot(|table, slot| match self.is_upgraded {
+                    true => self.interpreter.run(table, input, slot),
+                    false => {
+                        self.interpreter.run(table, input, &mut WithoutIncarnations::new(slot))
+                    }
+                })
             }
         };
         let results = results.unwrap();
