@@ -210,8 +210,7 @@ impl<C: Connection> Backup<'_, C> {
     async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
         let (started, CreateOptions { keyspace, replicas, .. }) =
             (SystemTime::now(), self.options.clone());
-        let Survey { directories, is_upgraded, .. } = self.survey().await?;
-        self.job.allow_amendments(is_upgraded);
+        let Survey { directories, .. } = self.survey().await?;
         let changing = || CallError {
             message: "tables keep being created, truncated or dropped; retry".to_owned(),
             is_retryable: true,
@@ -418,8 +417,7 @@ impl<C: Connection> Backup<'_, C> {
 
     /// The retries of a read can outlast a cluster, whose replacement has no rows.
     async fn check_same_cluster(&self, manifest: &Manifest) -> Result<()> {
-        let now = self.survey().await?;
-        if now.is_upgraded && now.directories.is_replacement(&manifest.directories) {
+        if self.survey().await?.directories.is_replacement(&manifest.directories) {
             return Err(BackupError::Refused("the cluster lost its data during the backup".into()));
         }
         Ok(())

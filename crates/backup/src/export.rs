@@ -106,18 +106,7 @@ impl<'a, C: Connection> Export<'a, C> {
                 return Ok(Some(records));
             }
             let Some(first) = self.unlisted else { return Ok(None) };
-            match self.list(first).await {
-                // The cluster has an older release. Any other reason fails the read too.
-                Err(error)
-                    if self.is_patient
-                        && !error.is_retryable
-                        && self.covered.partitioner.is_none() =>
-                {
-                    (self.unlisted, self.reads) =
-                        (None, [Read::Range(first, self.range.last_token)].into());
-                }
-                listed => listed.map_err(BackupError::from)?,
-            }
+            self.list(first).await.map_err(BackupError::from)?;
         }
     }
 
@@ -176,7 +165,7 @@ impl<'a, C: Connection> Export<'a, C> {
             return Ok(());
         }
         self.covered.is_partial = true;
-        let amends = self.job.may_amend() && !changed.since.is_empty();
+        let amends = !changed.since.is_empty();
         let suffix = if amends { format!("{SINCE}{}", changed.since) } else { String::new() };
         let locate = |text: &String| {
             let name = from_base64(text)?;

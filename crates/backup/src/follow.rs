@@ -52,8 +52,6 @@ pub async fn follow(
     every: Duration,
     job: &Job,
 ) -> Result<()> {
-    // An older release refuses this, which should not wait for the backup.
-    cluster.admin(&GetTableActivityRequest { local: true }).await?;
     let mut base = take_backup(cluster, repository, options, job, true).await?;
     while !job.is_stopped() {
         job.note(format!("created backup {}; following its changes", base.0.id));
@@ -224,8 +222,8 @@ impl<'a, C: Connection> Follower<'a, C> {
     /// Asks all nodes. Returns `None` if the cluster has been replaced.
     async fn activity(&mut self) -> Result<Option<GetTableActivityResponse>> {
         let activity = self.cluster.admin(&GetTableActivityRequest::default()).await?;
-        let Survey { directories, is_upgraded, silent_keyspace } =
-            Survey::of(self.cluster, self.base.source.keyspace.as_deref(), &activity).await?;
+        let Survey { directories, silent_keyspace } =
+            Survey::of(self.base.source.keyspace.as_deref(), &activity);
         // A point would falsely claim to hold the writes that those nodes acknowledge.
         if let Some(keyspace) = silent_keyspace {
             return Err(BackupError::Refused(format!(
@@ -237,7 +235,6 @@ impl<'a, C: Connection> Follower<'a, C> {
             return Ok(None);
         }
         self.directories.extend(directories);
-        self.reads.allow_amendments(is_upgraded);
         Ok(Some(activity))
     }
 

@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use meridian_service::{ClusterView, NodeView};
 use meridian_types::TableDef;
 use meridian_wire::operations::{GetTableActivityRequest, GetTableActivityResponse};
-use meridian_wire::records::{FORMAT, incarnation_name};
+use meridian_wire::records::incarnation_name;
 use serde::{Deserialize, Serialize};
 
-use crate::connection::describe_cluster;
+use crate::Connection;
 use crate::error::Result;
 use crate::job::retry;
-use crate::{BackupError, Connection};
 
 /// Incarnations of a cluster's nodes. Unlike its name or id, they differ in a cluster that was
 /// rebuilt from the same configuration. The prefix `KEYSPACE/` marks those of a keyspace's replicas.
@@ -67,8 +66,6 @@ fn keyspaces<'a>(incarnations: impl IntoIterator<Item = &'a String>) -> BTreeSet
 pub(crate) struct Survey {
     /// Includes the first incarnation of each data directory, which outlasts a crash.
     pub(crate) directories: Incarnations,
-    /// Whether all of them support the current format, and name their first incarnations.
-    pub(crate) is_upgraded: bool,
     /// A keyspace in which the other nodes may be acknowledging quorum writes.
     pub(crate) silent_keyspace: Option<String>,
 }
@@ -76,32 +73,16 @@ pub(crate) struct Survey {
 impl Survey {
     pub(crate) async fn take(cluster: &impl Connection, keyspace: Option<&str>) -> Result<Self> {
         let request = GetTableActivityRequest::default();
-        let activity = match retry(|| cluster.admin(&request)).await {
-            // Release 0.1.0 lacks the operation.
-            Err(BackupError::Cluster(error)) if !error.is_retryable => <_>::default(),
-            result => result?,
-        };
-        Self::of(cluster, keyspace, &activity).await
+        Ok(Self::of(keyspace, &retry(|| cluster.admin(&request)).await?))
     }
 
-    pub(crate) async fn of(
-        cluster: &impl Connection,
-        keyspace: Option<&str>,
-        activity: &GetTableActivityResponse,
-    ) -> Result<Self> {
+    pub(crate) fn of(keyspace: Option<&str>, activity: &GetTableActivityResponse) -> Self {
         let is_wanted = |name: &str| keyspace.is_none_or(|it| it == name);
-        let mut directories = Incarnations(activity.incarnations.iter().cloned().collect());
-        let is_upgraded = activity.backup_format >= FORMAT;
-        if is_upgraded {
-            let replicas = activity.replica_incarnations.iter();
-            directories
-                .0
-                .extend(replicas.filter(|it| keyspace_of(it).is_some_and(is_wanted)).cloned());
-        } else {
-            directories.extend(Incarnations::of(&describe_cluster(cluster).await?));
-        }
+        let replicas = activity.replica_incarnations.iter();
+        let replicas = replicas.filter(|it| keyspace_of(it).is_some_and(is_wanted));
+        let directories = activity.incarnations.iter().chain(replicas).cloned().collect();
         let silent_keyspace = activity.silent_keyspaces.iter().find(|it| is_wanted(it)).cloned();
-        Ok(Self { directories, is_upgraded, silent_keyspace })
+        Self { directories: Incarnations(directories), silent_keyspace }
     }
 }
 

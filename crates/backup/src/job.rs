@@ -1,7 +1,6 @@
 //! The limits, progress and cancellation of one command.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -49,8 +48,6 @@ pub struct Job {
     remarks: Mutex<BTreeSet<String>>,
     /// The nodes whose replicas are no longer read.
     skipped: Mutex<BTreeSet<String>>,
-    /// Whether layers may hold only the changed elements of a key.
-    may_amend: AtomicBool,
     /// The time of the newest saved state.
     saved_ms: Mutex<Option<u64>>,
     failure: Mutex<Option<String>>,
@@ -70,7 +67,6 @@ impl Job {
             notes: Mutex::default(),
             remarks: Mutex::default(),
             skipped: Mutex::default(),
-            may_amend: AtomicBool::new(false),
             saved_ms: Mutex::default(),
             failure: Mutex::default(),
             stopped: watch::Sender::new(false),
@@ -108,14 +104,6 @@ impl Job {
     pub(crate) fn set_saved(&self, as_of_ms: u64) {
         let mut saved = self.saved_ms.lock();
         *saved = (*saved).max(Some(as_of_ms));
-    }
-
-    pub(crate) fn may_amend(&self) -> bool {
-        self.may_amend.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn allow_amendments(&self, is_allowed: bool) {
-        self.may_amend.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Makes the command save its progress, release its lock and fail.

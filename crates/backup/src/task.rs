@@ -52,6 +52,7 @@ impl Task {
 /// A task as a node gets it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Order {
+    /// The CLI of 0.1.3 uses the alias for a part with amendments.
     #[serde(alias = "task_of_format_3")]
     pub(crate) task: Task,
     /// A file and the id of the key, by which the node checks that it has the command's location.
@@ -59,25 +60,6 @@ pub(crate) struct Order {
     pub(crate) key: Option<String>,
     pub(crate) bytes_per_second: Option<u64>,
     pub(crate) skipped: Vec<String>,
-    #[serde(default)]
-    pub(crate) may_amend: bool,
-}
-
-impl Order {
-    /// Release 0.1.1 would take an amendment for the whole key, so it must not find such a task.
-    fn encode(&self) -> String {
-        let part = match &self.task {
-            Task::Save(_, earlier) => earlier.as_ref(),
-            Task::Verify(part) | Task::Restore(RestorePart { part, .. }) => Some(part),
-        };
-        let mut order = json!(self);
-        if part.into_iter().flat_map(Part::layers).any(|layer| layer.amends)
-            && let Some(task) = order.as_object_mut().and_then(|it| it.remove("task"))
-        {
-            order["task_of_format_3"] = task;
-        }
-        order.to_string()
-    }
 }
 
 /// What a task has done on a node since its last status.
@@ -184,9 +166,8 @@ impl<'a, C: Connection> Runner<'a, C> {
             key: self.repository.key().map(Key::id),
             bytes_per_second: self.job.rate().map(|rate| rate / self.concurrency as u64),
             skipped: self.job.skipped(),
-            may_amend: self.job.may_amend(),
         };
-        let mut request = RunBackupTaskRequest { id: random_id()?, task: order.encode() };
+        let mut request = RunBackupTaskRequest { id: random_id()?, task: json!(order).to_string() };
         loop {
             let response = self.cluster.admin_on(node, &request).await?;
             let status: Status = serde_json::from_str(&response.status)

@@ -89,7 +89,6 @@ impl<C: Connection + Send + Sync + 'static> Worker<C> {
     async fn run(&self, order: Order, mut polls: mpsc::Receiver<Poll>) {
         let (job, written) = (Job::new(1, order.bytes_per_second), Cell::new(None));
         job.skip(order.skipped.clone());
-        job.allow_amendments(order.may_amend);
         let mut work = Box::pin(async {
             let repository = self.open_checked(&order).await?;
             order.task.run(&self.cluster, &repository, &job, &|it| written.set(Some(it))).await

@@ -176,18 +176,9 @@ impl Client {
         command: crate::ListCommand,
         level: ConsistencyLevel,
     ) -> Result<crate::ListOutcome, ClientError> {
-        let command = &command;
-        let send = |write_id| {
-            self.send_in_session(move |tokens| ListCall { table, command, write_id, level, tokens })
-        };
         let new_id = || Bytes::copy_from_slice(Uuid::now_v7().as_bytes());
-        match send(command.operation.writes().then(new_id)).await {
-            // Release 0.1.1 refuses the write id of a move between slots.
-            Err(ClientError::Request(RequestError::InvalidArgument {
-                what: "write_id", ..
-            })) => send(None).await,
-            result => result,
-        }
+        let (command, write_id) = (&command, command.operation.writes().then(new_id));
+        self.send_in_session(|tokens| ListCall { table, command, write_id, level, tokens }).await
     }
 
     /// Sends the call that `with` makes from the session's tokens, and keeps the next token.

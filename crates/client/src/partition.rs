@@ -1,6 +1,5 @@
 //! Tables with sort keys.
 
-use std::any::{type_name, type_name_of_val};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -100,15 +99,15 @@ impl Partition {
         sort_keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Vec<Item>, ClientError> {
         let wanted: BTreeSet<Bytes> = sort_keys.into_iter().map(Into::into).collect();
-        let Some((first, last)) = wanted.first().zip(wanted.last()) else { return Ok(Vec::new()) };
-        // Release 0.1.1 ignores `sort_keys`, and returns the whole range.
-        let range = SortKeyRange::all().start(first.clone()).end([&last[..], &[0]].concat());
-        let (mut query, mut items) = (self.range(range), Vec::new());
-        query.request.sort_keys = wanted.iter().cloned().collect();
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (mut query, mut items) = (self.range(SortKeyRange::all()), Vec::new());
         query.limit = query.limit.max(wanted.len());
+        query.request.sort_keys = wanted.into_iter().collect();
         loop {
             let page = query.fetch().await?;
-            items.extend(page.items.into_iter().filter(|it| wanted.contains(&it.sort_key)));
+            items.extend(page.items);
             let Some(next) = page.next else { return Ok(items) };
             query = query.after(next);
         }
@@ -123,8 +122,7 @@ impl Partition {
         (request.count_only, request.with_context) = (true, false);
         loop {
             let page = self.table.client().data(request.clone()).await?;
-            // Release 0.1.1 returns the items instead.
-            count += page.count + page.items.len() as u64;
+            count += page.count;
             request.cursor = page.next;
             if request.cursor.is_none() {
                 return Ok(count);
@@ -226,16 +224,16 @@ impl SortKeyRange {
     }
 
     /// Sets the lowest sort key.
-    pub fn start(mut self, sort_key: impl Into<Bytes>) -> Self {
-        let is_typed = is_typed(&sort_key);
-        self.0.start = sort_key.into();
+    pub fn start(mut self, sort_key: impl Into<SortKeyBound>) -> Self {
+        let SortKeyBound { bytes, is_typed } = sort_key.into();
+        self.0.start = bytes;
         self.0.typed_start = if is_typed { self.0.start.clone() } else { Bytes::new() };
         self
     }
 
     /// Keeps the sort keys below this one.
-    pub fn end(mut self, sort_key: impl Into<Bytes>) -> Self {
-        let (is_typed, end) = (is_typed(&sort_key), sort_key.into());
+    pub fn end(mut self, sort_key: impl Into<SortKeyBound>) -> Self {
+        let SortKeyBound { bytes: end, is_typed } = sort_key.into();
         if is_typed && (self.0.typed_end.is_empty() || end < self.0.typed_end) {
             self.0.typed_end = end.clone();
         }
@@ -255,12 +253,26 @@ impl SortKeyRange {
     }
 }
 
-/// Whether a bound is text or a tuple. The released signatures take any `Into<Bytes>`, which leaves
-/// only the name of the type to tell.
-fn is_typed(bound: &impl Into<Bytes>) -> bool {
-    let typed = [type_name::<&str>(), type_name::<String>(), type_name::<SortKey>()];
-    typed.contains(&type_name_of_val(bound))
+/// The argument of [`SortKeyRange::start`] and [`SortKeyRange::end`]. Before it deletes a range, a
+/// node checks a bound that is text or a [`SortKey`] against the types of the items, but not bytes.
+#[derive(Clone, Debug)]
+pub struct SortKeyBound {
+    bytes: Bytes,
+    is_typed: bool,
 }
+
+macro_rules! bounds {
+    ($is_typed:literal: $($type:ty),*) => {
+        $(impl From<$type> for SortKeyBound {
+            fn from(bound: $type) -> Self {
+                Self { bytes: bound.into(), is_typed: $is_typed }
+            }
+        })*
+    };
+}
+
+bounds!(true: &'static str, String, SortKey);
+bounds!(false: &'static [u8], Vec<u8>, Box<[u8]>, bytes::BytesMut, Bytes);
 
 /// The argument of [`SortKeyRange::prefix`].
 #[derive(Clone, Debug)]
@@ -349,8 +361,7 @@ impl ItemWrite {
 
     /// Removes an item's expiry, or changes it to [`Self::ttl`] or [`Self::expiry`].
     pub fn touch(sort_key: impl Into<Bytes>) -> Self {
-        // Without an expiry, release 0.1.1 would take a conditional touch for a check.
-        Self::new(sort_key.into(), Some(Action::Touch(true))).expiry(Expiry::Never)
+        Self::new(sort_key.into(), Some(Action::Touch(true)))
     }
 
     /// Only checks [`Self::condition`] or [`Self::if_version`].

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::{
-    Expiry, GetOutcome, Precondition, Put, PutItem, ReadValue, RequestError, Versions,
+    Expiry, GetOutcome, Precondition, PutItem, ReadValue, RequestError, Versions,
 };
-use meridian_types::{ConflictPolicy, ConsistencyLevel, WriteId};
+use meridian_types::WriteId;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use crate::call::is_unknown_method;
 use crate::{ClientError, Table};
 
 /// The longest backoff after a conflict.
@@ -124,27 +123,9 @@ impl Table {
         if let Err(ClientError::Request(RequestError::Siblings { .. })) = result {
             // A merge function showed several stored values as one, or a sibling has just arrived.
             put.item.expiry = latest_expiry(&read.values);
-            result = self.client().put_if(put.clone(), &precondition).await;
+            result = self.client().put_if(put, &precondition).await;
         }
-        match result {
-            Err(error) if is_unknown_method(&error) && self.keeps_siblings(&put).await? => {
-                // The first release has no conditions on versions. A context loses nothing either,
-                // because a concurrent update becomes a sibling.
-                put.item.context.clone_from(&read.context);
-                put.item.expiry = latest_expiry(&read.values);
-                Ok(self.client().put(put).await?.applied)
-            }
-            result => result.map(|done| done.applied),
-        }
-    }
-
-    async fn keeps_siblings(&self, put: &Put) -> Result<bool, ClientError> {
-        // In the first release, serial levels use a separate value.
-        if matches!(put.consistency, ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial) {
-            return Ok(false);
-        }
-        let table = self.client().describe_table(put.table.clone()).await?;
-        Ok(table.def.options.policy == ConflictPolicy::Siblings)
+        result.map(|done| done.applied)
     }
 }
 

@@ -20,7 +20,6 @@ use crate::fake::options;
 type Reply<T> = Result<Response<T>, Status>;
 
 /// A node on which every write times out, and two pages in three are empty.
-/// It reads like release 0.1.1.
 #[derive(Clone, Default)]
 struct Slow {
     write_ids: Arc<Mutex<Vec<Bytes>>>,
@@ -106,12 +105,4 @@ async fn a_query_fills_its_limit_across_empty_pages() {
     let page = table.partition("p").range(SortKeyRange::all()).limit(2).fetch().await.unwrap();
     assert_eq!(Vec::from_iter(page.items.iter().map(|it| it.sort_key[0])), [3, 6]);
     assert_eq!(page.next.unwrap(), vec![6]);
-}
-
-#[tokio::test]
-async fn results_stay_right_if_a_node_ignores_sort_keys_and_counts() {
-    let partition = Slow::start().await.1.partition("p");
-    let items = partition.get_many([vec![9], vec![4], vec![3]]).await.unwrap();
-    assert_eq!(Vec::from_iter(items.iter().map(|it| it.sort_key[0])), [3, 9]);
-    assert_eq!(partition.count(SortKeyRange::all()).await.unwrap(), 3);
 }

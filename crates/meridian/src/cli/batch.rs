@@ -45,7 +45,7 @@ pub(super) async fn batch(args: &BatchArgs, output: Output) -> Result<(), Failur
     if writes.iter().any(|it| it.item.is_some() || it.add.is_some()) {
         return commit(args, &writes, output).await;
     }
-    // Only this request returns stamps, and older nodes have no other.
+    // Only this request returns stamps.
     let convert =
         |it: &BatchWrite| Ok(TableWrite { table: it.table.clone(), item: args.put_item(it)? });
     let writes = writes.iter().map(convert).collect::<Result<Vec<_>, Failure>>()?;

@@ -38,8 +38,8 @@ pub(super) async fn view(session: &Session) -> Result<ClusterView, Failure> {
     view.await
 }
 
-/// Whether the answering node's hinted handoff is paused. An older node cannot tell, and a user
-/// without the `monitor` role may not ask.
+/// Whether the answering node's hinted handoff is paused. A user without the `monitor` role may
+/// not ask.
 async fn hints_paused(session: &Session, view: &ClusterView) -> Option<bool> {
     let node = view.nodes.iter().find(|node| node.id == view.answered_by)?;
     Some(session.admin(Some(&node.name), &GetHintsRequest {}).await.ok()?.paused)

@@ -168,7 +168,7 @@ shell::command("layout set-replication", &[name, &size.min(3).to_string()], &[("
 async fn list(session: &Session, output: Output) -> Result<(), Failure> {
     let (keyspaces, tables) = definitions(session).await?;
     let (mut rows, mut listed) = (table(["keyspace", "replication", "tables"]), Vec::new());
-    // An older node, or a user who may not monitor, still gets the list.
+    // A user who may not monitor still gets the list.
     let resident = session.admin(None, &GetResidencyRequest {}).await.unwrap_or_default().keyspaces;
     for it in &keyspaces {
         let count = tables.iter().filter(|table| table.keyspace == it.id).count();

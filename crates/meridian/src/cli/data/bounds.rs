@@ -1,7 +1,7 @@
 //! Explains bounds of the wrong type in terms of `--as`.
 //!
-//! The CLI applies the nodes' rule itself, because older nodes do not. It also refuses a partition
-//! of mixed types, where `--as` is easily forgotten.
+//! The CLI applies the nodes' rule itself, because it also refuses a partition of mixed types, where
+//! `--as` is easily forgotten.
 
 use std::time::SystemTime;
 

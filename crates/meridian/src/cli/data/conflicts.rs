@@ -76,10 +76,6 @@ pub(in crate::cli) async fn conflicts(args: &ConflictsArgs, output: Output) -> R
             Kept::Name(name) => request.keep_names.push(name.to_string()),
         }
     }
-    // An older node would ignore the names, and drop those versions.
-    if !request.keep.is_empty() && !request.keep_names.is_empty() {
-        return Err(Failure::Usage("--keep takes either numbers or names".to_owned()));
-    }
     let response = session.admin(None, &request).await?;
     let done = if response.written { "resolved" } else { "resolved; the key keeps its value" };
     output.answer(&json!(response), done)

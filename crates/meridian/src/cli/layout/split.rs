@@ -83,7 +83,7 @@ pub(super) async fn run(args: SplitArgs, output: Output) -> Result<(), Failure> 
     if output.json { output.line(json) } else { Ok(()) }
 }
 
-/// Adds the vnode count and the proposal to `layout status`. An older node has neither.
+/// Adds the vnode count and the proposal to `layout status`, unless a hung peer delays them.
 pub(super) async fn add_to_status(
     session: &Session,
     status: &mut Value,

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_merge::laws::{Golden, Refusal, Samples, check_ordinary, check_unusual};
-use meridian_merge::{MergeFn, Strength};
-use meridian_merge_wasm::is_javascript;
+use meridian_merge::Strength;
+use meridian_merge::laws::{Golden, Refusal, check};
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView, Outcome, RegisterModule,
     Request,
@@ -14,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::function::Function;
 use super::logs::CallLog;
-use super::{RegisterArgs, TestArgs, Verdict, refusal_json};
+use super::{RegisterArgs, Verdict};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output, table};
 use crate::shell;
@@ -37,13 +36,9 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         )));
     };
     let samples = test.read_samples()?;
-    let is_script = is_javascript(&wasm);
     output.note(format_args!("testing {} here, and then on every node", test.function));
-    let strength = match check_ordinary(&*module, test.strength, &samples, test.effort()) {
-        Ok(_) => {
-            warn_of_unusual_values(&*module, &test, &samples, output);
-            test.strength
-        }
+    let strength = match check(&*module, test.strength, &samples, test.effort()) {
+        Ok(_) => test.strength,
         Err(Refusal::NoSamples) if is_script => {
             output.warn(format!(
                 "{} has no samples, so it was not tested. It registers as a resolver, which merges \
@@ -71,17 +66,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         golden: golden.collect(),
         only_samples: test.only_samples,
     };
-    let functions = match ask(MergeFunctions::Register(register), &connect).await {
-        // The script was loaded above, so the node has taken it for WebAssembly.
-        Err(Failure::Request(why))
-            if is_script && why.to_string().contains("unsupported module") =>
-        {
-            let why =
-                "JavaScript needs version 0.1.3 or later on every node; nothing was registered";
-            return Err(Failure::No(why.to_owned()));
-        }
-        answer => answer?,
-    };
+    let functions = ask(MergeFunctions::Register(register), &connect).await?;
     let active = active_module(&functions, &name);
     let told = match active.filter(|it| (it.id, it.strength) == (module.id(), strength)) {
         Some(_) => format!("{name} is active for tables with --policy merge:{name}"),
@@ -91,23 +76,6 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         ),
     };
     output.answer(&functions_json(&functions), told)
-}
-
-/// A failure on unusual values is only a warning, because the function may be right for the
-/// application's data.
-fn warn_of_unusual_values(
-    function: &dyn MergeFn,
-    test: &TestArgs,
-    samples: &Samples,
-    output: Output,
-) {
-    if let Err(refusal) = check_unusual(function, test.strength, samples, test.effort()) {
-        let warning = format!(
-            "{} fails `merge test` on unusual values; fix it unless no client writes them: {refusal}",
-            test.function
-        );
-        output.warn_with(warning, refusal_json(&test.function, test.strength, &refusal));
-    }
 }
 
 pub(super) async fn list(connect: &ConnectArgs, output: Output) -> Result<(), Failure> {

@@ -248,10 +248,6 @@ impl<'a> Report<'a> {
         request.consistency = self.args.level.consistency.to_string();
         loop {
             let page = session.admin(None, &request).await?;
-            // An older node lists ordinary conflicts instead.
-            if page.active_since_ms.is_none() {
-                return Err(Failure::No("the node needs version 0.1.3 or later".to_owned()));
-            }
             self.active = [page.active_since_ms, page.active_until_ms];
             self.unreachable.extend(page.unreachable);
             page.conflicts.into_iter().for_each(|key| self.add(table, key));

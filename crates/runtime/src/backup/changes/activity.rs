@@ -51,7 +51,6 @@ impl TableActivity {
         for (node, answer) in peers.iter().zip(&answers) {
             let Some(answer) = answer else { continue };
             answered.insert(*node, answer.incarnations.clone());
-            response.backup_format = response.backup_format.min(answer.backup_format);
         }
         let (mut refusing, mut surveyed) = (BTreeSet::new(), None);
         for def in self.store.catalog().tables() {

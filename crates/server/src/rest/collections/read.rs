@@ -223,10 +223,6 @@ fn selection(call: &Call, cursor: Option<Bytes>, count: u64) -> Result<Selection
         (call.own_parsed(&REVERSE)?.unwrap_or(false), call.own_parsed(&OFFSET)?.unwrap_or(0));
     let first = Selection { span, reversed, skip, count };
     let Some(cursor) = cursor else { return Ok(first) };
-    // The cursor of an older node is an offset.
-    if let Ok(offset) = cursor[..].try_into() {
-        return Ok(Selection { skip: u64::from_be_bytes(offset), ..first });
-    }
     let after = ScoreCursor::decode(cursor).map(|after| after.narrow(first));
     after.ok_or_else(|| invalid("cursor", "not from this sorted set".to_owned()))
 }
