@@ -1,7 +1,7 @@
 //! Reads and writes of the items of one partition, as the client has asked for them.
 //!
 //! The replica that evaluates one *resolves* it with its own time, limits and context key, and
-//! refuses it if it is invalid. Nodes of protocol 5 forward invalid requests and expect that error,
+//! refuses it if it is invalid. A coordinator forwards invalid requests and expects that error,
 //! so these types can hold every request.
 
 use bytes::Bytes;
@@ -85,7 +85,7 @@ pub struct Read {
     pub count_only: bool,
     /// Whether to return causal contexts.
     pub with_context: bool,
-    /// See [`ItemRead::function`]. Only a coordinator sets it, once no node speaks protocol 5.
+    /// See [`ItemRead::function`]. Only a coordinator sets it.
     pub function: Option<u64>,
 }
 

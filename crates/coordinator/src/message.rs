@@ -55,7 +55,7 @@ pub enum ReplicaRequest {
         seen: Option<Context>,
         /// Whether it first waits for the staged writes in its slot.
         is_isolated: bool,
-        /// Set if the row's outline will do. Only nodes of protocol 6 know it.
+        /// Set if the row's outline will do.
         outline: Option<Box<OutlineRequest>>,
     },
     /// Join a version of a row: read repair.
@@ -100,7 +100,7 @@ pub enum ReplicaRequest {
     FindRival {
         /// This attempt.
         write: WriteDelta,
-        /// Whether a denial must also be a [pledge](crate::dedup::Pledge). Protocol 5 gives none.
+        /// Whether a denial must also be a [pledge](crate::dedup::Pledge).
         needs_pledge: bool,
     },
     /// Keep this batch, durably, and bring it about if its coordinator does not.

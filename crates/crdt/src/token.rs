@@ -108,8 +108,7 @@ impl ContextToken {
         Self::seal_with(Vec::with_capacity(64), key, scope, context, CounterSet::encode)
     }
 
-    /// As [`Self::seal`], but packs a long context. Nodes before protocol 6 cannot open the result.
-    #[doc(hidden)]
+    /// As [`Self::seal`], but packs a long context.
     #[must_use]
     pub fn seal_packed(key: &TokenKey, scope: TokenScope<'_>, context: &Context) -> Self {
         let plain = Self::seal(key, scope, context);

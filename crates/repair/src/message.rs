@@ -36,7 +36,7 @@ pub enum RepairRequest {
     Pull(PullRequest),
     /// The first pages of several vnodes: most of what differs is a row here and there.
     PullMany(PullMany),
-    /// Requests [`RepairReply::Receipts`]. Since protocol 6.
+    /// Requests [`RepairReply::Receipts`].
     Receipts(AskReceipts),
     /// Tells a replica in the same datacenter of a pull from another one.
     Claim {

@@ -94,13 +94,24 @@ impl LinkProblem {
     }
 }
 
+/// How a cluster goes on after it has met a peer whose newest protocol is `theirs`.
+const fn upgrade_route(theirs: u32) -> &'static str {
+    match theirs {
+        ..=5 => {
+            "the peer runs 0.1.2 or earlier, so first upgrade every node to 0.1.3, or stop all \
+             nodes and upgrade them at once"
+        }
+        _ => "upgrade the older node",
+    }
+}
+
 /// A handshake that failed because the two nodes do not belong together.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeRefusal {
     /// The peer speaks no version of the protocol that this node speaks.
     #[error(
-        "the peer uses internode protocol {theirs}, but this node uses protocol {ours}; \
-         upgrade the older node"
+        "the peer uses internode protocol {theirs}, but this node uses protocol {ours}; {}",
+        upgrade_route(*theirs)
     )]
     OtherProtocol {
         /// This node's newest version.

@@ -162,8 +162,16 @@ impl Item {
     /// # Errors
     /// The request is not acknowledged.
     pub async fn prepare(&self, target: Target<'_>) -> Result<()> {
+        self.prepare_at(target, "ALL").await
+    }
+
+    /// As [`Self::prepare`], at a consistency level.
+    ///
+    /// # Errors
+    /// The request is not acknowledged.
+    pub async fn prepare_at(&self, target: Target<'_>, level: &str) -> Result<()> {
         let Some(before) = self.before else { return Ok(()) };
-        self.send(before, target, "ALL").await.map(drop)
+        self.send(before, target, level).await.map(drop)
     }
 
     /// Sends the write.

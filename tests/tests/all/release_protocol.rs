@@ -1,4 +1,4 @@
-//! This build keeps the gRPC fields and the internode messages of the releases that it talks to
+//! This build keeps the gRPC fields and the internode messages of the release that it talks to
 //! (`tests/release/README.md`).
 
 use std::collections::BTreeSet;
@@ -17,12 +17,9 @@ use meridian_wire::v1;
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-/// The internode protocols that this build speaks, each with the release that recorded it.
-const PROTOCOLS: [(u32, Release); 2] = [(5, Release::FOURTH), (6, Release::LATEST)];
-
 /// The entries of a recorded list, without its comments.
-fn entries(release: Release, file: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(release.file(file)).unwrap();
+fn entries(file: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(Release::LATEST.file(file)).unwrap();
     let lines: Vec<_> = text.lines().filter(|it| !it.starts_with('#')).map(Into::into).collect();
     assert!(!lines.is_empty(), "{file} is empty");
     lines
@@ -63,15 +60,15 @@ fn rpcs_and_messages_keep_their_names_numbers_and_types() -> Result<()> {
             }
         }
     }
-    let mut missing = entries(Release::LATEST, "grpc.txt");
-    missing.extend(PROTOCOLS.iter().flat_map(|(_, release)| entries(*release, "internode.txt")));
+    let mut missing = entries("grpc.txt");
+    missing.extend(entries("internode.txt"));
     missing.retain(|line| !current.contains(line));
     ensure!(missing.is_empty(), "changed or removed: {missing:#?}");
     Ok(())
 }
 
 /// Decodes a message to the types that a node works with, and encodes it again.
-fn recode(protocol: u32, kind: &str, bytes: Bytes) -> Result<Bytes> {
+fn recode(kind: &str, bytes: Bytes) -> Result<Bytes> {
     macro_rules! protobuf {
         ($($name:ident)*) => {
             match kind {
@@ -84,7 +81,7 @@ fn recode(protocol: u32, kind: &str, bytes: Bytes) -> Result<Bytes> {
         "PeerMessage" => PeerMessage::decode(bytes)?.encode(),
         "Entry" => {
             let mark = replica::mark_of(&bytes);
-            let entry = PeerMessage::decode(bytes)?.encode_entry_for(protocol);
+            let entry = PeerMessage::decode(bytes)?.encode_entry();
             mark.into_iter().fold(entry, replica::with_mark)
         }
         "EntryWithHolder" => {
@@ -99,7 +96,7 @@ fn recode(protocol: u32, kind: &str, bytes: Bytes) -> Result<Bytes> {
             let (mut items, mut writer) = (Vec::new(), BatchWriter::default());
             BatchItem::each(&bytes, |item| items.push(item))?;
             for item in items {
-                writer.push(&item.decode()?.encode_entry_for(protocol));
+                writer.push(&item.decode()?.encode_entry());
             }
             writer.finish()
         }
@@ -132,22 +129,18 @@ fn recode(protocol: u32, kind: &str, bytes: Bytes) -> Result<Bytes> {
     })
 }
 
-fn check(protocol: u32, line: &str) -> Result<()> {
+fn check(line: &str) -> Result<()> {
     let [kind, encoded, ..] = line.split(' ').collect::<Vec<_>>()[..] else {
         bail!("malformed line");
     };
-    let again = STANDARD.encode(recode(protocol, kind, STANDARD.decode(encoded)?.into())?);
+    let again = STANDARD.encode(recode(kind, STANDARD.decode(encoded)?.into())?);
     ensure!(again == encoded, "is encoded as {again}");
     Ok(())
 }
 
 #[test]
 fn internode_messages_keep_their_bytes() {
-    for (protocol, release) in PROTOCOLS {
-        let failure =
-            |line: &String| Some(format!("{line}\n{:#}\n\n", check(protocol, line).err()?));
-        let failures =
-            String::from_iter(entries(release, "messages.txt").iter().filter_map(failure));
-        assert!(failures.is_empty(), "protocol {protocol}:\n{failures}");
-    }
+    let failure = |line: &String| Some(format!("{line}\n{:#}\n\n", check(line).err()?));
+    let failures = String::from_iter(entries("messages.txt").iter().filter_map(failure));
+    assert!(failures.is_empty(), "{failures}");
 }

@@ -7,15 +7,15 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use meridian_client::operations::FlushRequest;
 use meridian_client::{Client, ClientOptions, Table, Watch, WatchedKeys};
-use meridian_tests::release::items::{create_schema, extend_schema, register_functions};
-use meridian_tests::release::{Load, Servers, rest, tokens, values};
+use meridian_tests::release::items::{Target, create_schema, extend_schema, register_functions};
+use meridian_tests::release::{Load, Release, Servers, rest, tokens, values};
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
 
 use crate::backup::large_keys::reads_a_hash;
 use crate::operations::connect;
-use crate::release_data::expect_changes;
+use crate::release_data::{expect_changes, unpack_from};
 
 /// A node that the program that is tested runs in the place of the older one.
 struct Upgraded(Child);
@@ -126,6 +126,72 @@ async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
     }
     let verified = load.stop_and_check_all().await?;
     writeln!(stdout(), "verified all {verified} acknowledged writes")?;
+    Ok(())
+}
+
+/// A node of 0.1.3 acts as in protocol 5 until it has been linked to all members at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgraded_node_works_beside_one_that_has_not_met_all_members() -> Result<()> {
+    // These nodes have stored protocol 5.
+    let (mut servers, _) = unpack_from(&Release::FOURTH.file("stopped.tar.gz"), "", None)?;
+    upgrade_while_a_member_is_down(&mut servers).await.with_context(|| servers.logs())
+}
+
+async fn upgrade_while_a_member_is_down(servers: &mut Servers) -> Result<()> {
+    const UPGRADED: usize = 0;
+    const ABSENT: usize = 1;
+    const OLD: usize = 2;
+    let (older, newer, nodes) = (older_binary()?, binary()?, servers.nodes.clone());
+    let (upgraded, old) = (&nodes[UPGRADED], &nodes[OLD]);
+    let target = |node, prefix| Target { node, keyspace: "rf3", prefix };
+    let check = async |node, prefix, level| {
+        for item in Release::FOURTH.items() {
+            item.check(target(node, prefix), level).await?;
+        }
+        anyhow::Ok(())
+    };
+
+    // Every quorum now has a replica of each version.
+    servers.start_node(OLD, &older)?;
+    servers.start_node(UPGRADED, &newer)?;
+    for node in [upgraded, old] {
+        let has_quorum =
+            async || rest(node, "GET /v1/kv/rf3/lww?consistency=LOCAL_QUORUM", "").is_ok();
+        eventually(&format!("{} has a quorum", node.name), has_quorum).await?;
+    }
+    for (writer, other) in [(upgraded, old), (old, upgraded)] {
+        for item in Release::FOURTH.items() {
+            item.prepare_at(target(other, &writer.name), "LOCAL_QUORUM")
+                .await
+                .context(item.name)?;
+            item.write(target(writer, &writer.name)).await.context(item.name)?;
+        }
+        check(other, &writer.name, "LOCAL_QUORUM").await?;
+    }
+    servers.start(&newer).await?;
+
+    // The old node has met all members by now, and forgets that with its disk.
+    servers.stop(ABSENT).await?;
+    servers.stop(OLD).await?;
+    std::fs::remove_dir_all(servers.folder().join("data").join(&old.name))?;
+    servers.start_node(OLD, &older)?;
+    for node in [upgraded, old] {
+        let put = format!("PUT /v1/kv/rf3/lww/new-disk-{}?consistency=LOCAL_QUORUM", node.name);
+        eventually("the new disk takes a write", async || rest(node, &put, "a").is_ok()).await?;
+    }
+    servers.start(&newer).await?;
+    servers.stop(OLD).await?;
+    servers.start(&newer).await?;
+
+    // The rebuilt replica is now part of every quorum.
+    servers.stop(UPGRADED).await?;
+    for prefix in ["flushed", &upgraded.name, &old.name] {
+        check(old, prefix, "LOCAL_QUORUM").await?;
+    }
+    for node in [upgraded, old] {
+        let get = format!("GET /v1/kv/rf3/lww/new-disk-{}?consistency=LOCAL_QUORUM", node.name);
+        assert_eq!(values(old, &get)?, "a");
+    }
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_coordinator::majority::Datacenters;
-use meridian_merge::laws::{Effort, Golden, Refusal, Samples, check_ordinary};
+use meridian_merge::laws::{Effort, Golden, Refusal, Samples, check};
 use meridian_merge::{MergeFault, MergeFn, Strength, builtin};
 use meridian_merge_wasm::{Budget, Limits, MergeModule, Package, is_javascript};
 use meridian_service::{
@@ -19,9 +19,7 @@ use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::catalog::ActiveModule;
 use meridian_types::{Catalog, FunctionDef, ModuleDef, ModuleId, NodeId};
-use meridian_wire::replica::{
-    CATALOG_MARKS_SINCE, CatalogMessage, CatalogReply, JAVASCRIPT_SINCE, PeerBody,
-};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
 use super::schema::Schema;
 use crate::cluster::ClusterView;
@@ -34,18 +32,13 @@ use crate::net::{Rpc, RpcError};
 const CASES: u32 = 500;
 
 /// The fuel for all merges of one check: a few seconds of CPU.
-const EXAMINATION_FUEL: u64 = 4_000_000_000;
+const EXAMINATION_FUEL: u64 = 8_000_000_000;
 
 /// The number of generated merges that every node must reproduce, besides the user's.
 const OWN_SAMPLES: usize = 32;
 
 /// How long a node may take to report unusable modules for a listing, in milliseconds.
 const LISTED_WITHIN_MS: u64 = 2_000;
-
-/// How long a registration waits for the cluster protocol, in milliseconds. A new cluster learns it
-/// within a round of gossip.
-const PROTOCOL_KNOWN_WITHIN_MS: u64 = 5_000;
-const PROTOCOL_POLL_MS: u64 = 100;
 
 /// Registers, promotes and lists merge functions.
 pub(crate) struct FunctionAdmin {
@@ -115,9 +108,6 @@ impl FunctionAdmin {
         }
         // Checked before any work is done or anything is sent.
         self.schema.refuse_without_majorities(Datacenters::Most)?;
-        if is_javascript(&register.module) {
-            self.require_javascript().await?;
-        }
         let register = self.off_thread(|this| this.inherit_budget(register)).await;
         let register = register.map_err(stopping)??;
         let (bytes, strength) = (register.module.len(), register.strength);
@@ -141,19 +131,6 @@ impl FunctionAdmin {
             catalog.register_module(&name, module).map(|()| None)
         };
         self.schema.define(context, false, Datacenters::Most, register).await.map(drop)
-    }
-
-    /// Asking the reachable nodes is not enough, because one that is down may be of an older version.
-    async fn require_javascript(&self) -> Result<(), RequestError> {
-        for _ in 0..PROTOCOL_KNOWN_WITHIN_MS / PROTOCOL_POLL_MS {
-            if self.cluster.all_speak(JAVASCRIPT_SINCE) {
-                return Ok(());
-            }
-            self.env.pause(PROTOCOL_POLL_MS).await;
-        }
-        let why = "JavaScript needs version 0.1.3 or later on every node, and one is older or has \
-                   not been reached; nothing was registered";
-        Err(invalid("module", why))
     }
 
     /// Gives a new version the fuel and memory settings of the active one, except those that it sets.
@@ -193,11 +170,7 @@ impl FunctionAdmin {
             catalog.promote_module(&function.name, module.clone(), version);
             Ok(None)
         };
-        self.schema.define(context, false, Datacenters::Most, promote).await?;
-        if !self.cluster.all_speak(CATALOG_MARKS_SINCE) {
-            self.env.pause(ActiveModule::TAKES_OVER_AFTER_MS).await;
-        }
-        Ok(())
+        self.schema.define(context, false, Datacenters::Most, promote).await.map(drop)
     }
 
     /// Asks every reachable peer. `objection` extracts the problem from a reply.
@@ -318,7 +291,7 @@ fn examined(
     let samples = Samples { values, golden: golden.collect() };
     let metered = Metered { module, left: AtomicU64::new(EXAMINATION_FUEL), is_abandoned };
     let effort = Effort { cases: CASES, edits: !only_samples, ..Effort::default() };
-    let passed = match check_ordinary(&metered, strength, &samples, effort) {
+    let passed = match check(&metered, strength, &samples, effort) {
         // A resolver need only be deterministic, which the sandbox ensures.
         Err(Refusal::NoSamples) if strength == Strength::Resolver && is_javascript(&wasm) => Ok(()),
         checked => checked.map(drop),
@@ -379,6 +352,10 @@ impl MergeFn for Metered<'_> {
 
     fn samples(&self) -> Vec<Bytes> {
         self.module.samples()
+    }
+
+    fn strings(&self) -> Vec<String> {
+        self.module.strings()
     }
 }
 

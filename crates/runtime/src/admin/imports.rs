@@ -12,12 +12,10 @@ use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::{Store, StoreError};
 use meridian_types::{Catalog, Millis, TableName, TableSettings};
 use meridian_wire::operations::{ImportRowsRequest, ImportRowsResponse};
-use meridian_wire::replica::FOLD_MARKS_SINCE;
 use tokio::sync::{Mutex, Notify};
 
 use super::Schema;
 use crate::backup::Importer;
-use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, spawner};
 use crate::load::Budget;
 
@@ -30,7 +28,6 @@ type Owed = BTreeMap<TableName, Millis>;
 pub(crate) struct ImportAdmin {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
-    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) schema: Arc<Schema>,
     pub(crate) importer: Arc<Importer>,
     /// Held while the node's record is changed.
@@ -100,10 +97,6 @@ impl ImportAdmin {
     async fn record(&self, call: &CallContext, table: &TableName, at: Millis) -> bool {
         if unrecorded(&self.store.catalog(), table, at).is_none() {
             return true;
-        }
-        // An earlier release would refuse the setting when it restores a backup of the table.
-        if !self.cluster.all_speak(FOLD_MARKS_SINCE) {
-            return false;
         }
         let define = |catalog: &mut Catalog, version| {
             if let Some(at) = unrecorded(catalog, table, at) {

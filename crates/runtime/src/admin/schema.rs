@@ -20,7 +20,7 @@ use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, Hlc, KeyspaceDef, KeyspaceId, NodeId, TableEdit,
     TableMerge, TableName,
 };
-use meridian_wire::replica::{CatalogMessage, CatalogReply, FORGETS_SINCE, PeerBody};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, invalid, millis, spawner};
@@ -201,9 +201,6 @@ impl Schema {
 
     /// Keeps a proposed catalog from growing with the number of past tables and keyspaces.
     fn forget_old_drops(&self, catalog: &mut Catalog) {
-        if !catalog.has_horizon() && !self.cluster.all_speak(FORGETS_SINCE) {
-            return;
-        }
         // A datacenter removes the layout of a dropped keyspace only with its next decision.
         let layouts = self.cluster.layouts();
         let known = self.cluster.topology().dcs().iter().filter_map(|dc| layouts.of(dc.id));

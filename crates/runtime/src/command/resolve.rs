@@ -9,9 +9,8 @@ use meridian_evaluator::{distinct_values, new_deadline};
 use meridian_service::{ReadValue, RequestError};
 use meridian_store::WriteContext;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
-use meridian_wire::replica::PACKED_CONTEXTS_SINCE;
 
-use crate::cluster::{ClusterView, TableRef};
+use crate::cluster::TableRef;
 use crate::env::Env;
 use crate::replica::Edit;
 
@@ -25,16 +24,14 @@ pub(crate) struct RowEdit {
 /// Applies default TTLs, and seals and opens causal contexts.
 pub(crate) struct Resolver {
     env: Arc<Env>,
-    cluster: Arc<ClusterView>,
     token_key: TokenKey,
 }
 
 impl Resolver {
-    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
+    pub(crate) fn new(env: Arc<Env>) -> Self {
         Self {
             token_key: TokenKey::derive(&env.options().secret).accepting(env.accepted_secret()),
             env,
-            cluster,
         }
     }
 
@@ -49,9 +46,7 @@ impl Resolver {
 
     pub(crate) fn seal(&self, table: &TableRef, key: &[u8], context: &Context) -> Bytes {
         let scope = TokenScope { table: table.def.id, key };
-        let packs = self.cluster.all_speak(PACKED_CONTEXTS_SINCE);
-        let seal = if packs { ContextToken::seal_packed } else { ContextToken::seal };
-        seal(&self.token_key, scope, context).into_bytes().into()
+        ContextToken::seal_packed(&self.token_key, scope, context).into_bytes().into()
     }
 
     /// The sealed context for a command's reply, if the command asks for one.

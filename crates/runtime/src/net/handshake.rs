@@ -105,6 +105,7 @@ fn remedy(refusal: &HandshakeRefusal) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use meridian_topology::Shape;
+    use meridian_wire::replica::{OLDEST_PROTOCOL, PROTOCOL};
 
     use super::*;
 
@@ -130,6 +131,15 @@ mod tests {
             ("topology node 1", "us-1 in us, rack b, capacity 1"),
         ];
         assert_eq!(settings_of(1, "b"), expected.map(|(name, value)| (name.into(), value.into())));
+    }
+
+    #[test]
+    fn the_refusal_of_protocol_5_names_the_route() {
+        let refusal =
+            |theirs| HandshakeRefusal::OtherProtocol { ours: PROTOCOL, theirs }.to_string();
+        let old = refusal(OLDEST_PROTOCOL - 1);
+        assert!(old.contains("upgrade every node to 0.1.3") && old.contains("at once"), "{old}");
+        assert!(refusal(PROTOCOL + 1).ends_with("upgrade the older node"));
     }
 
     #[test]

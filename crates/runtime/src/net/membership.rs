@@ -3,14 +3,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use meridian_gossip::{Gossip, GossipOptions, Identity, Message};
 use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::{Incarnation, NodeId, NodeState};
 use meridian_wire::replica::PeerBody;
 
-use super::pubsub::PUBSUB_FACT;
 use super::rpc::{Rpc, encode};
 use crate::cluster::{ClusterView, PeerStatus};
 use crate::env::{Env, millis};
@@ -34,14 +32,7 @@ impl Gossiper {
         };
         let interval_ms = millis(self.env.options().gossip_every);
         let options = GossipOptions { interval_ms, ..GossipOptions::default() };
-        let mut gossip = Gossip::new(identity, options, seed, self.env.now());
-        if let Err(why) = gossip.set_fact(PUBSUB_FACT, Bytes::new()) {
-            tracing::error!(
-                %why,
-                "cannot advertise pub/sub support; other nodes will not forward published messages"
-            );
-        }
-        gossip
+        Gossip::new(identity, options, seed, self.env.now())
     }
 
     /// Sends a gossip message. Gossip tolerates loss, so a refused message is dropped.

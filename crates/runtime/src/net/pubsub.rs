@@ -15,9 +15,6 @@ use super::rpc::{Caller, MAX_IN_FLIGHT, Rpc, RpcError, encode};
 use crate::cluster::ClusterView;
 use crate::env::{Env, account};
 
-/// The gossip fact that a node accepts published messages. Older releases wait for it.
-pub(super) const PUBSUB_FACT: &str = "channels";
-
 /// How long a question waits. By default, a node that hangs is declared down before that.
 const QUESTION_MS: u64 = 5_000;
 /// The pause before a question is offered again to a link that has refused it.

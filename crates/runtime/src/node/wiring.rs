@@ -278,7 +278,7 @@ impl Subsystems {
         let surveyor = build!(Surveyor { env store cluster rpc completeness; durable_surveys });
         let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
             merger surveyor; tasks });
-        let row_reader = build!(RowReader { env store cluster read_coordinator merger resolver folder;
+        let row_reader = build!(RowReader { env store read_coordinator merger resolver folder;
             failures fetches });
         let summariser = build!(Summariser { env store replica merger folder });
         let claims = build!(Claims { env proposer holds = hold_resolver });

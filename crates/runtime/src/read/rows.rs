@@ -19,14 +19,13 @@ use meridian_telemetry::span::MERGE;
 use meridian_types::{
     ConsistencyLevel, Mutation, OnMergeFault, TableDef, TableId, TableMerge, TableName, broken,
 };
-use meridian_wire::replica::OUTLINES_SINCE;
 use meridian_wire::v1::Item;
 use tracing::Instrument;
 
 use super::catch_up::{CatchUp, HistoryFetches};
 use super::merge_failures::MergeFailures;
 use super::sibling_names::{SiblingName, name_sibling};
-use crate::cluster::{ClusterView, TableRef};
+use crate::cluster::TableRef;
 use crate::command::{Resolver, ValueCommand};
 use crate::coordinate::{
     MaybeSession, Merger, Need, OpenSession, ReadCoordinator, raised_read_error,
@@ -47,7 +46,6 @@ pub(crate) trait SiblingObserver: Send + Sync {
 pub(crate) struct RowReader {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
-    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) read_coordinator: Arc<ReadCoordinator>,
     pub(crate) merger: Arc<Merger>,
     pub(crate) resolver: Arc<Resolver>,
@@ -204,7 +202,6 @@ impl RowReader {
     /// The version of the table's lattice, if outlines with its merged values can spare its history.
     pub(crate) fn outline_function(&self, table: &TableRef) -> Option<u64> {
         let is_possible = table.def.options.merge.is_some()
-            && self.cluster.all_speak(OUTLINES_SINCE)
             && table.restriction.is_none()
             && !broken(Mutation::ShowSiblings);
         is_possible.then(|| self.merger.lattice_id(&self.current_def(table))).flatten()

@@ -20,7 +20,6 @@ use meridian_types::{
     BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, Mutation, TableId, VnodeId,
     WriteId, broken,
 };
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 use tokio::sync::mpsc;
 
 use super::evaluate::RowEvaluator;
@@ -356,7 +355,6 @@ impl AtomicBatches {
         self.cluster.topology().nodes_in(self.env.dc()).count() >= 2 * COPIES
             && is_ordered(level)
             && !id.is_internal()
-            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
             && !broken(Mutation::IgnoreRetryFence)
     }
 

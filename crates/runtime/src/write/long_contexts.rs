@@ -11,13 +11,11 @@ use bytes::Bytes;
 use meridian_crdt::Context;
 use meridian_service::{Outcome, Results};
 use meridian_types::ConflictPolicy;
-use meridian_wire::replica::PREREQUISITES_SINCE;
 
 use super::commit::Task;
 use super::order::DirectWrites;
 use super::plan::Strategy;
 use super::scope::{Origin, Scope};
-use crate::cluster::ClusterView;
 use crate::command::{Action, Reply, Resolver, ValueCommand};
 
 /// A longer token is replaced.
@@ -28,7 +26,6 @@ const MIN_GAPS: usize = 64;
 
 /// Moves long contexts from replies into tombstones.
 pub(crate) struct LongContexts {
-    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) direct: Arc<DirectWrites>,
 }
@@ -64,10 +61,7 @@ impl LongContexts {
             return None;
         };
         let table = task.table;
-        if table.def.options.policy != ConflictPolicy::Siblings
-            || task.strategy.is_serial()
-            || !self.cluster.all_speak(PREREQUISITES_SINCE)
-        {
+        if table.def.options.policy != ConflictPolicy::Siblings || task.strategy.is_serial() {
             return None;
         }
         let action = Action::Delete { reports_existed: false };

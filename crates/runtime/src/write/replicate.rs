@@ -342,8 +342,7 @@ impl WriteCoordinator {
 
     fn send_offer(&self, call: Call, put: &mut RunningPut, offer: ReplicaRequest) {
         let (trace, body) = (Some(put.run.trace), PeerBody::Request(offer));
-        let message = PeerMessage { call, trace, deadline_ms: None, body };
-        let message = message.encode_entry_for(self.cluster.protocol());
+        let message = PeerMessage { call, trace, deadline_ms: None, body }.encode_entry();
         for to in put.asked.clone() {
             put.run.awaited.asked(&self.rpc, to);
             if self.rpc.send(to, Class::Foreground, message.clone()).is_err() {

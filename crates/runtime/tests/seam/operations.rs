@@ -1,12 +1,10 @@
 //! The limits, deadlines and forwarding of admin operations.
 
 use futures::future::join_all;
-use meridian_auth::{Author, Directory, PasswordHash};
 use meridian_service::AdminCall;
 use meridian_wire::operations::{
-    AdminOperation, CompactRequest, FlushRequest, GetTableActivityRequest, ImportUsersRequest,
+    AdminOperation, CompactRequest, FlushRequest, GetTableActivityRequest,
 };
-use meridian_wire::replica::FORGETS_SINCE;
 
 use super::*;
 
@@ -104,34 +102,4 @@ fn a_backup_learns_when_a_silent_minority_of_nodes_holds_a_quorum() {
     let replicas = Vec::from_iter((2..=5).filter(|node| cluster.entries_at(*node, "key") > 0));
     assert!(silent_keyspaces(&replicas[..1]).is_empty());
     assert!(silent_keyspaces(&replicas[..2]).iter().any(|it| it == cities().keyspace()));
-}
-
-#[test]
-fn an_import_of_users_with_dots_waits_for_a_node_that_may_be_of_the_old_release() {
-    let (mut export, now) = (Directory::default(), meridian_types::Millis(1_000));
-    let create = |it: &mut Directory| {
-        it.create_user("root")?;
-        it.set_password("root", Some(PasswordHash::DECOY), now)?;
-        it.grant("root", "admin:*".parse().unwrap())
-    };
-    export.edit_as(&mut Author::new(1), now, create).unwrap();
-    let call = ImportUsersRequest { directory: export.encode(), local_only: false }.to_call(None);
-    let import = |cluster: &Cluster| {
-        cluster.world.pass(5_000);
-        run(cluster, vec![call.clone()], 10 * TIMEOUT).remove(0)
-    };
-
-    // With a new disk, the first node has never met the third.
-    let (mut cluster, first, third) = (Cluster::of(3), NodeId(1), NodeId(3));
-    cluster.stop(third);
-    cluster.stop(first);
-    cluster.disks.insert(first, Default::default());
-    cluster.start(first, 1);
-    import(&cluster).unwrap();
-
-    cluster.nodes[&first].store().record_cluster_protocol(FORGETS_SINCE - 1).unwrap();
-    let refusal = import(&cluster).unwrap_err().to_string();
-    assert!(refusal.contains("finish the upgrade"), "{refusal}");
-    cluster.start(third, 1);
-    import(&cluster).unwrap();
 }

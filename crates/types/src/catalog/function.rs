@@ -131,24 +131,17 @@ pub struct ActiveModule {
 }
 
 impl ActiveModule {
-    /// How long after the decision a node of 0.1.2 or earlier switches to the module, in milliseconds. Later
-    /// releases switch when they learn of the decision.
-    pub const TAKES_OVER_AFTER_MS: u64 = 1_000;
+    /// Releases up to 0.1.2 kept using the previous module for so long after the decision, so stored
+    /// values from that time may be its results.
+    const TAKES_OVER_AFTER_MS: u64 = 1_000;
 
-    /// When such a node switches, by its clock. The first module of a function need not wait.
-    #[must_use]
-    pub fn since(&self) -> Millis {
+    /// When the previous module was last in use. The first module of a function has none.
+    fn since(&self) -> Millis {
         let decided = self.version.stamp.millis();
         match self.before {
             Some(_) => decided.plus(Self::TAKES_OVER_AFTER_MS),
             None => decided,
         }
-    }
-
-    /// The module that such a node uses at a time.
-    #[must_use]
-    pub fn at(&self, now: Millis) -> &ModuleDef {
-        self.before.as_ref().filter(|_| now < self.since()).unwrap_or(&self.module)
     }
 }
 
@@ -324,17 +317,6 @@ mod tests {
         ahead.join(&behind);
         let active = &ahead.function("f").unwrap().active;
         assert_eq!((active.module.id, &active.before), (module(2, 5).id, &Some(module(1, 900))));
-    }
-
-    #[test]
-    fn a_module_takes_over_from_another_one_at_a_time_that_all_nodes_know() {
-        let decided = |at| Version { stamp: Hlc::new(Millis(at), 7), node: NodeId(1) };
-        let mut function = FunctionDef::first("cart", module(1, 0));
-        assert_eq!(function.active.at(Millis(0)), &module(1, 0), "the first one at once");
-        function.promote(module(2, 0), decided(5_000));
-        assert_eq!(function.active.since(), Millis(6_000));
-        assert_eq!(function.active.at(Millis(5_999)), &module(1, 0));
-        assert_eq!(function.active.at(Millis(6_000)), &module(2, 0));
     }
 
     #[test]

@@ -194,7 +194,7 @@ impl Catalog {
         self.keyspace_horizon.adopt(ids, &live);
     }
 
-    /// Whether nodes of internode protocol 5 would misread the catalog.
+    /// Whether the catalog has forgotten old drops, and so needs version 2 of its stored form.
     #[doc(hidden)]
     #[must_use]
     pub const fn has_horizon(&self) -> bool {

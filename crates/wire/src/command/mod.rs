@@ -1,6 +1,6 @@
 //! Converts the messages of the client API to programs, and gives programs their bytes.
 //!
-//! Protocol 5 has one field for a listener's commands and for the node's own operations. An
+//! The protocol has one field for a listener's commands and for the node's own operations. An
 //! operation is `MARK`, its name, a zero byte and its request. Only this module knows that.
 
 #[cfg(test)]

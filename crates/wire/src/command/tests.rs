@@ -1,4 +1,4 @@
-//! Programs keep the bytes of protocol 5, and invalid requests keep their errors.
+//! Programs keep their bytes, and invalid requests keep their errors.
 
 use meridian_crdt::Context;
 use meridian_service::RequestError;

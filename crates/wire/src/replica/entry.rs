@@ -9,7 +9,7 @@ use meridian_types::RequestId;
 use prost::Message;
 
 use super::fields::{Field, MAX_PACKED_BYTES, Source};
-use super::{OLDEST_PROTOCOL, PeerBody, PeerMessage, WireError, WireFault};
+use super::{PeerBody, PeerMessage, WireError, WireFault};
 
 const TAG: u8 = 3;
 /// The tag, the kind and the call.
@@ -38,9 +38,6 @@ const NAMED: u8 = 70;
 /// Set in the kind of an entry that ends with its sender's catalog mark.
 const MARKED: u8 = 128;
 const MARK_BYTES: usize = 4;
-
-/// The first protocol version with the kinds [`OFFER`] and [`NAMED`].
-const OFFERS_SINCE: u32 = 6;
 
 /// The start of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,20 +72,12 @@ impl EntryHeader {
 
 impl PeerMessage {
     /// The message as it is sent: an entry if it is for or from a replica, and otherwise protobuf.
-    /// Every supported protocol version can read it.
     #[must_use]
     pub fn encode_entry(&self) -> Bytes {
-        self.encode_entry_for(OLDEST_PROTOCOL)
-    }
-
-    /// As [`Self::encode_entry`], for receivers that speak at least `protocol`.
-    #[must_use]
-    pub fn encode_entry_for(&self, protocol: u32) -> Bytes {
         let Some(kind) = self.entry_kind() else { return self.encode() };
         let mut out = Vec::with_capacity(if kind == REQUEST { 384 } else { 128 });
         out.extend_from_slice(&EntryHeader { call: self.call, kind }.for_protobuf());
-        if let Some(kind) = self.pack(protocol, &mut out).filter(|_| out.len() <= MAX_PACKED_BYTES)
-        {
+        if let Some(kind) = self.pack(&mut out).filter(|_| out.len() <= MAX_PACKED_BYTES) {
             out[1] = kind;
         } else {
             let message = self.to_protobuf();
@@ -120,25 +109,25 @@ impl PeerMessage {
     }
 
     /// Writes the fields and returns the kind, if the message has a packed form.
-    fn pack(&self, protocol: u32, out: &mut Vec<u8>) -> Option<u8> {
+    fn pack(&self, out: &mut Vec<u8>) -> Option<u8> {
         match &self.body {
             PeerBody::Request(request) => {
                 (self.trace, self.deadline_ms).put(out)?;
-                pack_request(request, protocol, out)
+                pack_request(request, out)
             }
             PeerBody::Reply(reply) if self.trace.is_none() && self.deadline_ms.is_none() => {
-                pack_reply(reply, protocol, out)
+                pack_reply(reply, out)
             }
             _ => None,
         }
     }
 }
 
-fn pack_request(request: &ReplicaRequest, protocol: u32, out: &mut Vec<u8>) -> Option<u8> {
+fn pack_request(request: &ReplicaRequest, out: &mut Vec<u8>) -> Option<u8> {
     match request {
         ReplicaRequest::Write(write) => write.put(out).map(|()| WRITE),
         ReplicaRequest::WriteGroup(group) => group.put(out).map(|()| WRITE_GROUP),
-        ReplicaRequest::Offer(offer) if protocol >= OFFERS_SINCE => offer.put(out).map(|()| OFFER),
+        ReplicaRequest::Offer(offer) => offer.put(out).map(|()| OFFER),
         ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline } => {
             row.put(out)?;
             seen.put(out)?;
@@ -155,10 +144,10 @@ fn pack_request(request: &ReplicaRequest, protocol: u32, out: &mut Vec<u8>) -> O
     }
 }
 
-fn pack_reply(reply: &ReplicaReply, protocol: u32, out: &mut Vec<u8>) -> Option<u8> {
+fn pack_reply(reply: &ReplicaReply, out: &mut Vec<u8>) -> Option<u8> {
     match reply {
         ReplicaReply::Written(Written { known: false, credit: None }) => Some(WRITTEN),
-        ReplicaReply::Named(delta) if protocol >= OFFERS_SINCE => delta.put(out).map(|()| NAMED),
+        ReplicaReply::Named(delta) => delta.put(out).map(|()| NAMED),
         ReplicaReply::Digest(digest) => digest.put(out).map(|()| DIGEST),
         ReplicaReply::Snapshot(snapshot) => snapshot.put(out).map(|()| KEY_SNAPSHOT),
         ReplicaReply::Probed(reply) => reply.put(out).map(|()| PROBED),
@@ -225,7 +214,6 @@ pub(super) fn protobuf_of(message: &[u8]) -> Option<&[u8]> {
 }
 
 /// Ends an entry with the sender's catalog mark, after any annex. Other messages stay as they are.
-/// The receiver must speak [`super::CATALOG_MARKS_SINCE`].
 #[must_use]
 pub fn with_mark(entry: Bytes, mark: u32) -> Bytes {
     if EntryHeader::of(&entry).is_none() {

@@ -66,34 +66,11 @@ use crate::v1::peer_message::Body;
 /// would misread a message; fields that it may ignore need no new version.
 pub const PROTOCOL: u32 = 6;
 
-/// The first version whose nodes understand a catalog or user directory that forgets old removals.
-pub const FORGETS_SINCE: u32 = 6;
-
-/// The first version whose nodes open packed context tokens.
-pub const PACKED_CONTEXTS_SINCE: u32 = 6;
-
-/// The first version whose nodes read a context or a delta with a prerequisite.
-pub const PREREQUISITES_SINCE: u32 = 6;
-
-/// The first version whose nodes propose SERIAL writes in the coordinator's datacenter, commit them
-/// early, and found a Paxos group with its first ballot.
-pub const SHORT_SERIAL_SINCE: u32 = 6;
-
-/// The first version whose nodes read the catalog mark of a reply, and use a promoted merge module
-/// as soon as they know of it.
-pub const CATALOG_MARKS_SINCE: u32 = 6;
-
-/// The first version whose nodes run merge functions in JavaScript.
-pub const JAVASCRIPT_SINCE: u32 = 6;
-
-/// The first protocol version that reads outlines, and whose nodes cope with a long history in a row.
-pub const OUTLINES_SINCE: u32 = 6;
-
-/// The first version whose nodes read a fold record that names the modules which made its value.
-pub const FOLD_MARKS_SINCE: u32 = 6;
-
-/// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
-pub const OLDEST_PROTOCOL: u32 = 5;
+/// The oldest version that this build speaks, so that a cluster is upgraded node by node.
+///
+/// A node of 0.1.3 agrees on version 6, but sends the forms of version 5 until it has been linked to
+/// all members at once. Their decoders must stay for as long as this is 6.
+pub const OLDEST_PROTOCOL: u32 = 6;
 
 /// One message between two nodes.
 #[derive(Clone, Debug, PartialEq)]

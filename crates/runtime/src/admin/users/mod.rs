@@ -222,9 +222,6 @@ impl UserAdmin {
             return self.replica.merge(&request.directory).await.map(|()| UsersChanged::default());
         }
         let imported = Directory::decode(&request.directory).map_err(refused)?;
-        if imported.has_dots() && self.replica.may_have_outdated_peer().await? {
-            return Err(refused("some nodes cannot read this export; finish the upgrade first"));
-        }
         self.change(Growth::Limited, move |it| it.import(imported)).await
     }
 
@@ -239,10 +236,9 @@ impl UserAdmin {
             has_password || directory.is_unused() || directory.has_admin()
         };
         let (env, author) = (Arc::clone(&self.env), Arc::clone(&self.author));
-        let is_upgraded = self.replica.is_upgraded();
         let checked = move |directory: &mut Directory| {
             let was_manageable = is_manageable(directory);
-            let edited = if directory.has_dots() || is_upgraded && directory.needs_dots() {
+            let edited = if directory.has_dots() || directory.needs_dots() {
                 let mut author = author.lock();
                 let author = author.get_or_insert_with(|| Author::new(env.random()));
                 directory.edit_as(author, env.wall(), edit)

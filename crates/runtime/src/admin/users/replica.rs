@@ -14,7 +14,6 @@ use meridian_store::Store;
 use meridian_transport::LinkState;
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::operations::{AdminOperation, ExportUsersRequest, ImportUsersRequest};
-use meridian_wire::replica::FORGETS_SINCE;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -97,29 +96,6 @@ impl UserReplica {
     /// Whether a listener of this node accepts the single password.
     pub(super) fn has_password(&self) -> bool {
         self.state.lock().observers.iter().filter_map(Weak::upgrade).any(|it| it.has_password())
-    }
-
-    /// Whether every member can read a directory with dots.
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.cluster.all_speak(FORGETS_SINCE)
-    }
-
-    /// Whether a member, running or not, may be unable to. The restore of a new cluster must not
-    /// wait for a node that has never been up, so that takes evidence of an older release.
-    pub(super) async fn may_have_outdated_peer(self: &Arc<Self>) -> Result<bool, RequestError> {
-        if self.is_upgraded() {
-            return Ok(false);
-        }
-        // A link that is down remembers its protocol until this node restarts.
-        let states = self.rpc.links().map(|links| links.states()).unwrap_or_default();
-        if states.iter().any(|peer| peer.protocol.is_some_and(|it| it < FORGETS_SINCE)) {
-            return Ok(true);
-        }
-        // Only an older release records this version, because it is the oldest of this one.
-        let was_old = self.off_thread(|this| this.store.has_cluster_protocol(FORGETS_SINCE - 1));
-        let was_old = was_old.await.map_err(|_aborted| RequestError::Stopping)?;
-        was_old
-            .map_err(|it| RequestError::Storage { why: it.to_string(), effect: Effect::NotApplied })
     }
 
     /// Edits a copy of the directory and, if `edit` succeeds, stores and publishes it.

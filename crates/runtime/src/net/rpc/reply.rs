@@ -5,7 +5,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_topology::Gate;
 use meridian_transport::Class;
 use meridian_types::{Epoch, Millis, Mutation, NodeId, RequestId, broken};
-use meridian_wire::replica::{CATALOG_MARKS_SINCE, PeerBody, PeerMessage, annex, with_mark};
+use meridian_wire::replica::{PeerBody, PeerMessage, annex, with_mark};
 
 use super::Rpc;
 use super::forward::Reports;
@@ -137,10 +137,10 @@ impl Rpc {
         let message = PeerMessage { call, trace: None, deadline_ms: None, body };
         let bytes = match reports_work(&message.body).then(account::work).flatten() {
             Some(work) => annex::with_work(&message, work),
-            None => message.encode_entry_for(self.cluster.protocol()),
+            None => message.encode_entry(),
         };
         let mut bytes = reports.append_to(bytes);
-        if is_marked && self.cluster.all_speak(CATALOG_MARKS_SINCE) {
+        if is_marked {
             bytes = with_mark(bytes, self.cluster.catalog().mark);
         }
         if let Err(why) = self.send_untraced(node, class, bytes) {

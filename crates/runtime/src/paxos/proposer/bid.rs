@@ -15,7 +15,6 @@ use meridian_register::{
 };
 use meridian_service::CallContext;
 use meridian_types::{Epoch, Millis, NodeId};
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::early_commit::EarlyCommits;
 use super::{Proposer, resend_ms};
@@ -81,16 +80,15 @@ impl Proposer {
                 _ => break (membership, votes),
             }
         };
-        let is_upgraded = self.cluster.all_speak(SHORT_SERIAL_SINCE);
         let counter = self.env.wall().0.saturating_sub(HANDICAP_MS);
         let guest = is_guest.then(|| Guest::new(counter, &votes));
         Some(Bid {
             seen: votes.vote.and_then(|it| DecidedWrite::in_state(&it.value)).unwrap_or_default(),
             epoch: membership.seat.epoch(),
-            is_first_use: is_upgraded && membership == Membership::default(),
+            is_first_use: membership == Membership::default(),
             first_ballot: None,
             guest,
-            early_commits: (is_upgraded && !is_local).then(EarlyCommits::default),
+            early_commits: (!is_local).then(EarlyCommits::default),
         })
     }
 

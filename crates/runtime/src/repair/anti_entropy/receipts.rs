@@ -21,9 +21,6 @@ use super::pull::{PAGE_TIMEOUT_MS, reply_of, unexpected_reply};
 use crate::env::Spawner;
 use crate::load::Direction;
 
-/// The internode protocol that has no request for receipts.
-const PROTOCOL_WITHOUT_RECEIPTS: u32 = 5;
-
 /// The receipts to copy from one peer.
 pub(in crate::repair) struct ReceiptCopy {
     pub(in crate::repair) peer: NodeId,
@@ -41,9 +38,6 @@ impl AntiEntropy {
     ) -> Result<(), PullError> {
         if pulled.is_empty() || broken(Mutation::LeaveReceiptsBehind) {
             return Ok(());
-        }
-        if self.cannot_send_receipts(peer) {
-            return self.note_loss(peer, self.env.wall()).await;
         }
         let (vnodes, pulled) = (Vec::from_iter(pulled.keys().copied()), Arc::new(pulled));
         let mut after = Bytes::new();
@@ -71,14 +65,14 @@ impl AntiEntropy {
         Ok(())
     }
 
-    /// Copies the receipts of one vnode without its rows, once every node can send them.
+    /// Copies the receipts of one vnode without its rows.
     pub(crate) async fn copy_receipts_of(
         self: &Arc<Self>,
         peer: NodeId,
         keyspace: KeyspaceId,
         vnode: VnodeId,
     ) -> Result<(), PullError> {
-        if peer == self.env.id() || !self.cluster.all_speak(PROTOCOL_WITHOUT_RECEIPTS + 1) {
+        if peer == self.env.id() {
             return Ok(());
         }
         let pulled = BTreeMap::from([(vnode, VnodeClock::default())]);
@@ -92,14 +86,6 @@ impl AntiEntropy {
             return Ok(());
         }
         self.with_store(move |store| store.note_lost_receipts(at)).await
-    }
-
-    fn cannot_send_receipts(&self, peer: NodeId) -> bool {
-        let links = || self.rpc.links().map(|links| links.states()).unwrap_or_default();
-        !self.cluster.all_speak(PROTOCOL_WITHOUT_RECEIPTS + 1)
-            && links()
-                .iter()
-                .any(|link| link.id == peer && link.protocol == Some(PROTOCOL_WITHOUT_RECEIPTS))
     }
 
     async fn ask_receipts(

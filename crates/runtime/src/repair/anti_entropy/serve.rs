@@ -11,7 +11,7 @@ use meridian_repair::message::{
 use meridian_store::{PULL_ROWS_EXAMINED, StoreError, VnodePage};
 use meridian_transport::Class;
 use meridian_types::{Epoch, KeyspaceId, NodeId, VnodeId};
-use meridian_wire::replica::{OUTLINES_SINCE, PeerBody};
+use meridian_wire::replica::PeerBody;
 
 use super::AntiEntropy;
 use super::clocks::OwnClocks;
@@ -150,9 +150,7 @@ impl AntiEntropy {
             Some(source) => source,
             None => self.store.pull_source(place, puller, is_full)?,
         };
-        if self.cluster.all_speak(OUTLINES_SINCE) {
-            source.send_additions();
-        }
+        source.send_additions();
         let page = self.store.page_of(&mut source, puller, (after, &held), max_bytes)?;
         let collected = source.collected().clone();
         if is_full {

@@ -24,7 +24,6 @@ use meridian_store::Store;
 use meridian_types::{
     ConflictPolicy, ConsistencyLevel, Millis, Mutation, RowKey, RowName, TableId, broken, murmur3,
 };
-use meridian_wire::replica::OUTLINES_SINCE;
 
 use self::select::{History, Values};
 use self::settle::Settlement;
@@ -109,10 +108,7 @@ impl Folder {
         History {
             since: (changed <= since).then_some(since),
             bytes: usize::try_from(table.settings.history_bytes()).unwrap_or(usize::MAX),
-            overhead: match self.cluster.all_speak(OUTLINES_SINCE) {
-                true => select::WRITE_OVERHEAD,
-                false => select::UPGRADE_OVERHEAD,
-            },
+            overhead: select::WRITE_OVERHEAD,
         }
     }
 
@@ -275,9 +271,7 @@ impl Folder {
         let (now, replicas) = (self.env.wall(), table.keyspace.placement.replicas(name.vnode));
         let history = self.history(&table, now);
         // One replica is enough to hurry, and nothing settles while another is unreachable.
-        let hurries = survey.is_some()
-            && self.cluster.all_speak(OUTLINES_SINCE)
-            && replicas.all().iter().min() == Some(&self.env.id());
+        let hurries = survey.is_some() && replicas.all().iter().min() == Some(&self.env.id());
         let pause = before.time_to_gain(SETTLE_BYTES, &history, now).filter(|_| hurries);
         let settled = settlement.advance(survey, row.stored.clock.dots());
         let leaving =
@@ -370,8 +364,7 @@ impl Folder {
         if self.lattice(table).is_none() || active() != version {
             return Ok(Vec::new());
         }
-        let marks = self.cluster.all_speak(meridian_wire::replica::FOLD_MARKS_SINCE);
-        let fold = if marks { fold.made_by(version.map(|it| it.module.id)) } else { fold };
+        let fold = fold.made_by(version.map(|it| it.module.id));
         let limits = &self.env.options().limits;
         // Compaction is slow, so a writer waits for it only if the fold would otherwise fail.
         if task == Task::Background || limits.check_value(merged.len()).is_err() {

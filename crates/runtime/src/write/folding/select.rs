@@ -21,9 +21,6 @@ const SETTLED_SHARE: usize = 3;
 /// What a write counts beyond its size. It bounds the number of entries in a row.
 pub(super) const WRITE_OVERHEAD: usize = 256;
 
-/// The overhead beside nodes of earlier releases, which are too slow with over 500 entries in a row.
-pub(super) const UPGRADE_OVERHEAD: usize = 32 << 10;
-
 /// The room in a row for the writes that some replica may still lack.
 const ROOM: usize = 8 << 20;
 

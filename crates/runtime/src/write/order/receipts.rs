@@ -12,7 +12,6 @@ use meridian_service::CallContext;
 use meridian_store::Store;
 use meridian_topology::Replicas;
 use meridian_types::{DcId, Hlc, Millis, NodeId, ReadClass, RowKey, WriteId};
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::rivals::{Search, Trace};
 use crate::cluster::{ClusterView, Peer};
@@ -58,8 +57,7 @@ impl Receipts {
     /// `None` unless a client may repeat the write, and replicas in several datacenters can be asked.
     pub(super) fn age_of(&self, replicas: Replicas<'_>, id: WriteId) -> Option<IdAge> {
         let is_spread = replicas.per_dc().filter(|(_, nodes)| !nodes.is_empty()).count() > 1;
-        (is_spread && !id.is_internal() && self.cluster.all_speak(SHORT_SERIAL_SINCE))
-            .then_some(())?;
+        (is_spread && !id.is_internal()).then_some(())?;
         let age_ms = max_age_ms(id, self.env.wall());
         let made = Millis(self.env.now().0.saturating_sub(age_ms));
         let was_absent = self.env.resumed().unwrap_or(self.env.started()) > made;

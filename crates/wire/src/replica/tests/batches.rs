@@ -31,16 +31,18 @@ fn written(call: u64) -> PeerMessage {
 
 proptest! {
     #[test]
-    fn only_protocol_6_gets_packed_offers(write in strategies::write(), attempt in strategies::attempt()) {
+    fn offers_are_sent_packed_and_also_read_as_protobuf(write in strategies::write(), attempt in strategies::attempt()) {
         let named = PeerBody::Reply(ReplicaReply::Named(write.delta.clone()));
         let offer = PeerBody::Request(ReplicaRequest::Offer(Box::new((write, attempt))));
         for body in [offer, named] {
             let message = PeerMessage { call: 7, trace: None, deadline_ms: None, body };
-            let [old, new] = [5, 6].map(|protocol| message.encode_entry_for(protocol));
-            prop_assert_eq!(entry::protobuf_of(&old).map(Bytes::copy_from_slice), Some(message.encode()));
-            prop_assert_eq!(entry::protobuf_of(&new), None);
-            let traced = annex::with_span(&new, (1, 2));
-            prop_assert_eq!(&PeerMessage::decode(new).unwrap(), &message);
+            let packed = message.encode_entry();
+            prop_assert_eq!(entry::protobuf_of(&packed), None);
+            let header = EntryHeader::of(&packed).unwrap().for_protobuf();
+            let unpacked = Bytes::from([&header[..], &message.encode()].concat());
+            prop_assert_eq!(&PeerMessage::decode(unpacked).unwrap(), &message);
+            let traced = annex::with_span(&packed, (1, 2));
+            prop_assert_eq!(&PeerMessage::decode(packed).unwrap(), &message);
             prop_assert_eq!(PeerMessage::decode(traced).unwrap(), message);
         }
     }

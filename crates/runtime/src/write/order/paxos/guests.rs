@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meridian_register::Scope;
 use meridian_service::RequestError;
 use meridian_types::Millis;
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::SerialOps;
@@ -78,7 +77,6 @@ impl SerialOps {
             proposers.is_ok_and(|all| all.first().is_some_and(|it| !self.cluster.is_near(*it)))
         };
         target.key.scope == Scope::Cluster
-            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
             && batch.unsettled.is_empty()
             && batch.jobs.iter().all(can_move)
             && first_is_far()

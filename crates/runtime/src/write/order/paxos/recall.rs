@@ -8,7 +8,6 @@ use meridian_coordinator::dedup::{Holders, Verdict};
 use meridian_coordinator::leadership::Electorate;
 use meridian_service::CallContext;
 use meridian_types::{Hlc, Millis, WriteId};
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::SerialOps;
 use super::retries::may_have_dropped;
@@ -54,12 +53,11 @@ impl SerialOps {
         ids: Vec<WriteId>,
         seen: DecidedWrite,
     ) -> Recall {
-        // Older nodes neither keep these receipts nor answer the question.
-        let (now, can_ask) = (self.env.wall(), self.cluster.all_speak(SHORT_SERIAL_SINCE));
+        let now = self.env.wall();
         let unlisted =
             ids.into_iter().filter(|id| !id.is_internal() && seen.stamp_of(*id).is_none());
         let (doubtful, new): (Vec<_>, Vec<_>) =
-            unlisted.partition(|id| can_ask && may_have_dropped(&seen, *id, now));
+            unlisted.partition(|id| may_have_dropped(&seen, *id, now));
         let asked = Vec::from_iter(doubtful.iter().map(|id| self.look_up(context, target, *id)));
         let found = join_all(asked).await;
         let mut verdicts = Vec::from_iter(doubtful.into_iter().zip(found));

@@ -7,7 +7,6 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, Written};
 use meridian_crdt::{Context, DotSet, VnodeClock};
 use meridian_store::{Commit, Store};
 use meridian_types::{KeyspaceId, ReadClass, VnodeId};
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, millis, spawner};
@@ -142,9 +141,8 @@ impl Follower {
             {
                 Ok(Some(voter.report(command)))
             }
-            // An older leader names its command to all, and expects no report without a term.
-            None if self.cluster.all_speak(SHORT_SERIAL_SINCE) => Ok(voter.report_command(probe)),
-            _ => Ok(None),
+            Some(_) => Ok(None),
+            None => Ok(voter.report_command(probe)),
         }
     }
 

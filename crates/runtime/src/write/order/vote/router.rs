@@ -12,7 +12,6 @@ use meridian_service::{Effect, RequestError};
 use meridian_types::{
     ConsistencyLevel, DcId, Hlc, Mutation, NodeId, ReadClass, VnodeId, WriteId, broken,
 };
-use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::job::{is_ordered, undecided};
 use crate::cluster::{ClusterView, TableRef};
@@ -86,7 +85,6 @@ impl LeaderRouter {
         let mut nodes = self.leaders(at)?;
         let is_guest = |node: &NodeId| self.cluster.is_near(*node) && !self.is_unresponsive(*node);
         if level == ConsistencyLevel::Serial
-            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
             && let Some(guest) = nodes.iter().position(is_guest)
         {
             nodes[..=guest].rotate_right(1);
