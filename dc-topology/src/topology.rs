@@ -210,12 +210,6 @@ impl Topology {
         self.vnodes.splits_since(self.initial_vnodes).unwrap_or(0)
     }
 
-    /// The same cluster with another partitioner. For a cluster that does not exist yet.
-    #[must_use]
-    pub fn with_partitioner(self, partitioner: Partitioner) -> Self {
-        Self { partitioner, ..self }
-    }
-
     /// How keys become tokens.
     #[must_use]
     pub fn partitioner(&self) -> Partitioner {

@@ -370,12 +370,6 @@ impl Row {
         Renewals::of(self).expiry_of(entry)
     }
 
-    /// Whether `renewal` is a renewal that applies to `entry`. Both are entries of this row.
-    #[must_use]
-    pub fn is_renewed_by(&self, entry: &Entry, renewal: &Entry) -> bool {
-        renewal.renewal().is_some_and(|it| Renewals::of(self).applies(renewal.dot, &it, entry))
-    }
-
     /// A view of this row without renewals and fold records, whose values carry their effective
     /// expiry. It must not be stored or sent to a replica.
     #[must_use]

@@ -23,7 +23,6 @@
 //! Must not know: replicas, storage, tables, how a function was written or where it runs.
 #![deny(missing_docs)]
 
-mod breaker;
 mod builtin;
 #[cfg(feature = "crdts")]
 mod cvrdt;
@@ -37,7 +36,6 @@ mod rules;
 
 use bytes::Bytes;
 
-pub use breaker::{Admission, Breaker};
 #[cfg(feature = "documents")]
 #[doc(hidden)]
 pub use builtin::automerge::{compact_automerge, compact_automerge_within};

@@ -7,6 +7,8 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod common;
+#[path = "../tests/store/typed_key.rs"]
+mod typed_key;
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -18,11 +20,12 @@ use bytes::Bytes;
 use meridian_crdt::typed::Operation;
 use meridian_crdt::{Actor, Context, Delta, Dot, Entry};
 use meridian_lsm::{Db, DbOptions, TreeConfig, Workers, WriteBatch};
-use meridian_store::{LocalWrite, Store, TypedWrite, WriteContext};
+use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{Hlc, Incarnation, NodeId, RowKey, TableDef, WriteId};
 use meridian_vfs::StdFs;
 
 use common::{NOW, catalog, open};
+use typed_key::TypedKey;
 
 const WRITES: u32 = 500_000;
 const KEYS: u32 = 100_000;
@@ -141,9 +144,8 @@ fn siblings(store: &Store, table: &TableDef) {
 /// An element costs what it costs, however many there are.
 fn typed(store: &Store, table: &TableDef) {
     let operate = |key: &str, operation: Operation| {
-        let write =
-            TypedWrite { field: None, operation, begins_life: false, write_id: None, epoch: None };
-        black_box(store.operate(table, key.as_bytes(), &write, NOW).unwrap());
+        let key = TypedKey { store, table, name: key.as_bytes(), now: NOW };
+        black_box(key.write(None, &operation).unwrap());
     };
     let add = |set: &str, n: u32| operate(set, Operation::Insert(key(n).into()));
     measure("add to a set that grows to a million", 1_000_000, |n| {

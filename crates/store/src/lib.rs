@@ -88,7 +88,6 @@ mod write;
 
 pub use cache::member_selection::Members;
 pub use collections::cache_build::Counted;
-pub use collections::single_key::{Field, Look, TypedError, TypedWrite};
 pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite, StagedFor};
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
 pub use format::index_range::{IndexBound, IndexRange};

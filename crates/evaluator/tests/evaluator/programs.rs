@@ -119,6 +119,21 @@ fn a_key_that_became_two_types_shows_the_lower_one() {
 }
 
 #[test]
+fn the_delete_or_expiry_of_a_value_also_ends_a_concurrent_set() {
+    for end in [Clear, meridian_crdt::typed::Operation::Expire(Some(crate::START))] {
+        let (one, other) = (Replica::new(1), Replica::new(2));
+        one.run(&[change("k", [Insert("s".into())])]);
+        let (_, group) = other.run(&[change("k", [Set("text".into())])]);
+        one.store.apply_group(&group, None, one.now.get()).unwrap();
+        let kind = || found(&one.one(&read("k", KeyPart::Kind)).unwrap()).kind;
+        assert_eq!(kind(), Some(Kind::Value));
+        one.run(&[change("k", [end.clone()])]);
+        let member = one.one(&read("k", KeyPart::Members(Kind::Set, vec!["s".into()]))).unwrap();
+        assert_eq!((kind(), texts(&member)), (None, Vec::new()), "{end:?}");
+    }
+}
+
+#[test]
 fn the_reply_to_a_retry_is_derived_only_if_the_deltas_determine_it() {
     let replica = Replica::new(1);
     let replayed = |request: Request| {

@@ -3,7 +3,6 @@
 pub(crate) mod cache_build;
 mod generation;
 mod lookup;
-pub(crate) mod single_key;
 mod skip_dead;
 pub(crate) mod slot;
 mod slot_caches;

@@ -7,10 +7,8 @@ use meridian_types::{Epoch, Millis, TableDef, TableId, VnodeId};
 
 use super::Store;
 use crate::collections::cache_build::Counted;
-use crate::collections::single_key::{self, Look, TypedError, TypedWrite};
 use crate::collections::slot::SlotTransaction;
 use crate::error::StoreError;
-use crate::rows::write::Minted;
 use crate::vnode::overwritten::OverwrittenExpiry;
 use crate::watch::changes::{ChangePage, ChangesSince};
 
@@ -116,58 +114,6 @@ impl Store {
         now: Millis,
     ) -> Result<Option<Counted>, StoreError> {
         self.cache_builder().select(table, key, (kind, selection), now)
-    }
-
-    /// Runs an operation on a key and stores its delta; `None` if nothing changes. A retry gets the
-    /// delta of the first attempt.
-    ///
-    /// # Errors
-    /// Nothing was changed, but for an error of the storage engine that says otherwise.
-    pub fn operate(
-        &self,
-        table: &TableDef,
-        key: &[u8],
-        write: &TypedWrite,
-        now: Millis,
-    ) -> Result<Option<Minted>, TypedError> {
-        let place = (table.id, self.vnode_of(key));
-        self.with_slot(place, write.epoch, now, |slot| single_key::operate(slot, key, write))?
-    }
-
-    /// Reads a key's type and some of its rows.
-    ///
-    /// # Errors
-    /// A row that cannot be read.
-    pub fn look(
-        &self,
-        table: &TableDef,
-        key: &[u8],
-        subkeys: &[Subkey],
-        now: Millis,
-    ) -> Result<Look, StoreError> {
-        let place = (table.id, self.vnode_of(key));
-        match self.with_slot(place, None, now, |slot| single_key::look(slot, key, subkeys)) {
-            // A vnode that has moved away has no rows.
-            Err(StoreError::Left { .. }) => {
-                Ok(Look { elements: vec![None; subkeys.len()], ..Look::default() })
-            }
-            looked => looked?,
-        }
-    }
-
-    /// As [`Self::look`], for selected members. Returns `None` if [`Self::arrange`] must run first.
-    ///
-    /// # Errors
-    /// As [`Self::look`].
-    pub fn look_for(
-        &self,
-        table: &TableDef,
-        key: &[u8],
-        selection: (Kind, &Selection),
-        now: Millis,
-    ) -> Result<Option<(Vec<Subkey>, Look)>, StoreError> {
-        let place = (table.id, self.vnode_of(key));
-        self.with_slot(place, None, now, |slot| single_key::look_for(slot, key, selection))?
     }
 
     /// Locks a vnode of a table and runs `body` on it. `body` must not call the store in any other

@@ -4,7 +4,7 @@ use meridian_crdt::typed::Operation;
 use meridian_crdt::typed::items::{Deleted, Position, RangeTombstone, SortRange, TrimLog};
 use meridian_crdt::{Actor, Dot, Renewal};
 use meridian_lsm::{Db, DbOptions};
-use meridian_store::{Collecting, DueEntries, FullPull, Reclaiming, TypedWrite};
+use meridian_store::{Collecting, DueEntries, FullPull, Reclaiming};
 use meridian_types::{OnMergeFault, RowName, TableMerge, Verdict, VnodeId};
 use meridian_vfs::{CrashChoice, FaultFs, Op};
 
@@ -12,6 +12,7 @@ use super::forgetting::{LWW, SIBLINGS, at};
 use super::pulls::{keyspace, pull};
 use super::streams::{stream_pages, take_over};
 use super::typed::{bytes, run, shown, typed};
+use super::typed_key::TypedKey;
 use super::*;
 
 const MERGED: &str = "ks.merged";
@@ -110,10 +111,9 @@ impl Sole {
     }
 
     fn operate(&self, key: &str, field: Option<&str>, operation: Operation) {
-        let field = field.map(bytes);
-        let write =
-            TypedWrite { field, operation, begins_life: false, write_id: None, epoch: None };
-        self.node.store.operate(&self.def(TYPED), key.as_bytes(), &write, self.now).unwrap();
+        let (store, table) = (&self.node.store, &self.def(TYPED));
+        let key = TypedKey { store, table, name: key.as_bytes(), now: self.now };
+        key.write(field.map(bytes), &operation).unwrap();
     }
 
     fn stored(&self, row: &RowKey) -> Row {
@@ -453,11 +453,8 @@ fn a_masked_row_that_must_wait_for_a_fold_is_visited_again() {
     let version = Version { stamp: Hlc(4), node: NodeId(1) };
     let table = catalog.create_table(&name, options, version).unwrap().clone();
     store.join_catalog(&catalog).unwrap();
-    let operate = |operation| {
-        let write =
-            TypedWrite { field: None, operation, begins_life: false, write_id: None, epoch: None };
-        store.operate(&table, b"k", &write, NOW).unwrap();
-    };
+    let key = TypedKey { store: &store, table: &table, name: b"k", now: NOW };
+    let operate = |operation| _ = key.write(None, &operation).unwrap();
     let insert = Operation::Insert(bytes("masked"));
     let row = store.row_key(&table, RowName::join(b"k", &insert.subkey(None).to_bytes()));
     operate(insert);

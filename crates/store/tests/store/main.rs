@@ -43,6 +43,7 @@ mod sweeps;
 mod threads;
 mod timestamps;
 mod typed;
+mod typed_key;
 mod verify;
 mod waits;
 mod watches;

@@ -1,27 +1,37 @@
 //! Members of a key in the order in which they are taken: what a scan would find, whatever was done.
 
-use meridian_crdt::typed::{Element, Kind, Operation, Part, Selection, Span};
+use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
 
-use super::typed::{bytes, look, pull, run, shown, typed};
+use super::typed::{bytes, elements, kind, pull, run, shown, typed};
 use super::*;
 
 const ANY: Span = Span::Random { seed: 5, repeats: false };
 
+/// Selects from a key's member index in a slot transaction. Returns `None` if there is no index.
+fn select(node: &Node, key: &str, kind: Kind, selection: &Selection) -> Option<Vec<Bytes>> {
+    let place = (typed(node).id, node.store.vnode_of(key.as_bytes()));
+    let selected = node.store.with_slot(place, None, NOW, |slot| {
+        let key = slot.locate(key.as_bytes()).unwrap();
+        let is_open = slot.open_index(&key, kind, selection).unwrap();
+        is_open.then(|| slot.select(&key, (kind, selection), None))?
+    });
+    let name = |member| match member {
+        Element::Member(name) | Element::Scored(name, _) => name,
+        other => panic!("{other:?} is no member"),
+    };
+    Some(selected.unwrap()?.members.into_iter().map(name).collect())
+}
+
 /// The members that a replica would take, if it were asked for all.
 fn chosen(node: &Node, kind: Kind, span: Span, reversed: bool) -> Vec<String> {
-    let (table, selection) = (typed(node), Selection { span, reversed, skip: 0, count: 1_000 });
-    let (subkeys, look) = loop {
-        match node.store.look_for(&table, b"k", (kind, &selection), NOW).unwrap() {
-            Some(found) => break found,
-            None => node.store.arrange(&table, b"k", kind, &selection).unwrap(),
+    let selection = Selection { span, reversed, skip: 0, count: 1_000 };
+    let names = loop {
+        match select(node, "k", kind, &selection) {
+            Some(names) => break names,
+            None => node.store.arrange(&typed(node), b"k", kind, &selection).unwrap(),
         }
     };
-    assert!(look.elements.iter().all(|element| element.is_some() != look.has_ended));
-    let name = |part| match part {
-        Part::Row(_, name) => String::from_utf8(name.to_vec()).unwrap(),
-        Part::Head => panic!("a head row is no member"),
-    };
-    subkeys.into_iter().map(|subkey| name(subkey.part)).collect()
+    names.into_iter().map(|name| String::from_utf8(name.to_vec()).unwrap()).collect()
 }
 
 fn by_score(node: &Node) -> Vec<String> {
@@ -30,8 +40,7 @@ fn by_score(node: &Node) -> Vec<String> {
         Element::Scored(name, score) => (score, String::from_utf8(name.to_vec()).unwrap()),
         other => panic!("{other:?}"),
     };
-    let mut all: Vec<_> =
-        look(node, "k", &rows).elements.into_iter().flatten().map(scored).collect();
+    let mut all: Vec<_> = elements(node, "k", &rows).into_iter().flatten().map(scored).collect();
     all.sort_by(|(a, one), (b, other)| a.total_cmp(b).then_with(|| one.cmp(other)));
     all.into_iter().map(|(_, name)| name).collect()
 }
@@ -87,19 +96,18 @@ fn what_is_known_of_an_emptied_set_is_believed() {
     all.sort();
     assert_eq!(all, shown(&node, "k", 1_000));
     for member in &members {
-        assert_eq!(look(&node, "k", &[]).kind, Some(Kind::Set));
+        assert_eq!(kind(&node, "k"), Some(Kind::Set));
         run(&node, "k", Operation::Remove(member.clone()));
     }
-    assert_eq!(look(&node, "k", &[]).kind, None);
+    assert_eq!(kind(&node, "k"), None);
     assert_eq!(chosen(&node, Kind::Set, ANY, false), [""; 0]);
     run(&node, "k", Operation::Score(bytes("a"), 1.0));
-    assert_eq!(look(&node, "k", &[]).kind, Some(Kind::SortedSet), "behind the set");
+    assert_eq!(kind(&node, "k"), Some(Kind::SortedSet), "behind the set");
     run(&node, "k", Operation::Insert(bytes("a")));
-    assert_eq!(look(&node, "k", &[]).kind, Some(Kind::Set));
-    // A value comes before it, and its deletion must know that there is more.
+    assert_eq!(kind(&node, "k"), Some(Kind::Set));
+    // A value comes before the set, whose index stays.
     run(&node, "k", Operation::Set(bytes("text")));
-    let found = look(&node, "k", &[]);
-    assert_eq!((found.kind, found.has_more), (Some(Kind::Value), true));
+    assert_eq!(kind(&node, "k"), Some(Kind::Value));
     assert_eq!(chosen(&node, Kind::Set, ANY, false), ["a"]);
 }
 
@@ -120,15 +128,10 @@ fn writers_go_on_while_the_order_is_found() {
             });
             node.store.arrange(&typed(&node), key.as_bytes(), Kind::Set, &selection).unwrap();
         });
-        let all = (Kind::Set, &selection);
-        let found = node.store.look_for(&typed(&node), key.as_bytes(), all, NOW).unwrap();
-        let (subkeys, _) = found.expect("nobody else needed its room");
-        assert_eq!(subkeys.len(), 400);
-        let mut names: Vec<_> = subkeys.into_iter().map(|subkey| subkey.to_bytes()).collect();
+        let found = select(&node, &key, Kind::Set, &selection);
+        let mut names = found.expect("nobody else needed its room");
         names.sort();
-        let wanted =
-            (0..200).map(|n| n * 2 + 1).chain(1_000..1_200).map(|n| Operation::Insert(name(n)));
-        let wanted: Vec<_> = wanted.map(|insert| insert.subkey(None).to_bytes()).collect();
+        let wanted = Vec::from_iter((0..200).map(|n| n * 2 + 1).chain(1_000..1_200).map(name));
         assert_eq!(names, wanted, "{key}");
     }
 }

@@ -6,7 +6,7 @@ use meridian_types::VnodeId;
 
 use super::forgetting::{Cluster, LWW, SIBLINGS, at};
 use super::pulls::{keyspace, pull};
-use super::typed::{bytes, look, run, shown, typed};
+use super::typed::{bytes, elements, head, kind, run, shown, typed};
 use super::*;
 
 const KEYS: [&str; 3] = ["k", "k\0", "other"];
@@ -78,7 +78,8 @@ fn observe(node: &Node) -> String {
             }
         }
         let asked = [Operation::Insert(bytes("a")), Operation::Set(bytes(""))];
-        seen += &format!("{:?} {:?}\n", look(node, key, &asked), shown(node, key, 10));
+        seen += &format!("{:?} {:?} ", kind(node, key), head(node, key));
+        seen += &format!("{:?} {:?}\n", elements(node, key, &asked), shown(node, key, 10));
     }
     seen
 }

@@ -227,8 +227,8 @@ fn an_ingested_set_follows_the_commands_that_it_missed() {
         let count = || to.store.count(&table, key.as_bytes(), NOW).unwrap().elements.rows;
         (0..300).for_each(|n| _ = run(&from, key, Operation::Insert(member(n))));
         let pull = stream_pages(&to, &from, 150_000, || ());
-        let minted = run(&from, key, missed.clone()).unwrap();
-        to.store.apply(&row(&to, key, &missed), &minted.delta, None, NOW).unwrap();
+        let delta = run(&from, key, missed.clone()).unwrap();
+        to.store.apply(&row(&to, key, &missed), &delta, None, NOW).unwrap();
         assert_eq!(count(), 0);
         assert!(pull.finish_stream().unwrap());
         assert!(to.store.latest().seqno() < 100, "the members went through the WAL");

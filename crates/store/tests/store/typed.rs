@@ -1,12 +1,14 @@
 //! Typed tables: the rows of a key, operations on them, and what becomes of them at other replicas.
 
+use meridian_crdt::Delta;
 use meridian_crdt::typed::{Element, Head, Kind, Mask, Operation, Reading, Subkey};
-use meridian_store::{KeyPage, Look, PAGE_ROWS_EXAMINED, TypedWrite, Verifying};
+use meridian_store::{KeyPage, KnownWrite, PAGE_ROWS_EXAMINED, SavedReply, Verifying};
 use meridian_types::{RowName, WriteId};
 use meridian_vfs::CrashChoice;
 
 use super::forgetting::{Cluster, at};
 use super::pulls::{Extent, keyspace, pull_vnode};
+use super::typed_key::TypedKey;
 use super::*;
 
 /// A typed table beside those of all tests.
@@ -32,18 +34,9 @@ pub(super) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn operate(
-    node: &Node,
-    key: &str,
-    operation: Operation,
-    write_id: Option<WriteId>,
-) -> Option<Minted> {
-    let write = TypedWrite { field: None, operation, begins_life: false, write_id, epoch: None };
-    node.store.operate(&typed(node), key.as_bytes(), &write, NOW).unwrap()
-}
-
-pub(super) fn run(node: &Node, key: &str, operation: Operation) -> Option<Minted> {
-    operate(node, key, operation, None)
+pub(super) fn run(node: &Node, key: &str, operation: Operation) -> Option<Delta> {
+    let key = TypedKey { store: &node.store, table: &typed(node), name: key.as_bytes(), now: NOW };
+    key.write(None, &operation).unwrap()
 }
 
 /// All rows of a key, in pages of so many.
@@ -110,18 +103,33 @@ fn rows_of_a_key_lie_together_and_are_read_in_pages() {
 }
 
 #[test]
-fn an_increment_under_the_same_name_counts_once() {
+fn a_retry_finds_the_delta_of_its_first_attempt() {
     let node = Node::new(1);
-    let id = Some(WriteId::from_bytes([5; 16]));
-    assert!(!operate(&node, "n", Operation::Add(3), id).unwrap().retried);
-    assert!(operate(&node, "n", Operation::Add(3), id).unwrap().retried);
+    let (id, table) = (WriteId::from_bytes([5; 16]), typed(&node));
+    let added = run(&node, "n", Operation::Add(3)).unwrap();
+    let group = [(row(&node, "n", &Operation::Add(3)), added)];
+    let attempts = node.store.with_slot((table.id, group[0].0.vnode), None, NOW, |slot| {
+        let key = slot.locate(b"n").unwrap();
+        let known = |id| match slot.known_write(id, &key)? {
+            KnownWrite::Group(known) => Some(known.deltas.clone()),
+            KnownWrite::Delta(delta) => panic!("{delta:?} has no reply"),
+        };
+        let first = known(id);
+        slot.remember((id, &key), &group, SavedReply { value: Box::new(()), bytes: 0 });
+        [first, known(id), known(WriteId::from_bytes([6; 16]))]
+    });
+    assert_eq!(attempts.unwrap(), [None, Some(group.to_vec()), None]);
+}
+
+#[test]
+fn only_a_number_is_incremented() {
+    let node = Node::new(1);
+    run(&node, "n", Operation::Add(3));
     run(&node, "n", Operation::Add(4));
     assert_eq!(shown(&node, "n", 10), ["7"]);
     run(&node, "n", Operation::Set(bytes("x")));
-    let operation = Operation::Add(1);
-    let add =
-        TypedWrite { field: None, operation, begins_life: false, write_id: None, epoch: None };
-    assert!(node.store.operate(&typed(&node), b"n", &add, NOW).is_err());
+    let key = TypedKey { store: &node.store, table: &typed(&node), name: b"n", now: NOW };
+    assert!(key.write(None, &Operation::Add(1)).is_err());
     assert_eq!(shown(&node, "n", 10), ["x"]);
 }
 
@@ -136,7 +144,7 @@ fn replicas_bring_each_other_what_was_done_at_the_same_time() {
     let insert = Operation::Insert(bytes("c"));
     let added = run(&other, "set", insert.clone()).unwrap();
     let row = row(&one, "set", &insert);
-    assert!(one.store.apply(&row, &added.delta, None, NOW).unwrap().new);
+    assert!(one.store.apply(&row, &added, None, NOW).unwrap().new);
     pull(&other, &one, "set");
     assert_eq!(
         (shown(&one, "set", 10), shown(&other, "set", 10)),
@@ -235,15 +243,15 @@ fn what_was_cleared_is_in_nobodys_way() {
     let clear = run(&one, "k", Operation::Clear).unwrap();
     let rest = insert("rest");
     let added = run(&one, "k", rest.clone()).unwrap();
-    for (operation, minted) in [(&Operation::Clear, &clear), (&rest, &added)] {
-        other.store.apply(&row(&other, "k", operation), &minted.delta, None, NOW).unwrap();
+    for (operation, delta) in [(&Operation::Clear, &clear), (&rest, &added)] {
+        other.store.apply(&row(&other, "k", operation), delta, None, NOW).unwrap();
     }
     for node in [&one, &other] {
         assert!(stored_rows(node, "k") > CLEARED);
         let (table, prefix) = (typed(node), RowName::join(b"k", b""));
         let page = node.store.page(table.id, None, u64::MAX, 10, &prefix).unwrap();
         assert_eq!((page.rows.len(), page.more), (2, false), "the head row, and what is left");
-        assert_eq!(look(node, "k", &[]).kind, Some(Kind::Set));
+        assert_eq!(kind(node, "k"), Some(Kind::Set));
         assert_eq!(node.store.count(&table, b"k", NOW).unwrap().elements.rows, 1);
     }
 }
@@ -271,9 +279,9 @@ fn digest(store: &Store, row: &RowKey) -> u128 {
 
 /// Runs an operation at the first of three and sends it to these.
 fn sent(cluster: &Cluster, operation: &Operation, to: &[usize]) {
-    let minted = run(&cluster.nodes[0], "k", operation.clone()).unwrap();
+    let delta = run(&cluster.nodes[0], "k", operation.clone()).unwrap();
     for node in to.iter().map(|to| &cluster.nodes[*to]) {
-        node.store.apply(&row(node, "k", operation), &minted.delta, None, NOW).unwrap();
+        node.store.apply(&row(node, "k", operation), &delta, None, NOW).unwrap();
     }
 }
 
@@ -310,10 +318,9 @@ fn what_was_cleared_leaves_when_all_know_it() {
 #[test]
 fn what_is_younger_than_the_end_of_a_life_outlives_it() {
     let insert = |member: &str| Operation::Insert(bytes(member));
-    let at = |node: &Node, operation: &Operation, begins_life, now| {
-        let (operation, write_id) = (operation.clone(), None);
-        let write = TypedWrite { field: None, operation, begins_life, write_id, epoch: None };
-        node.store.operate(&typed(node), b"k", &write, now).unwrap()
+    let at = |node: &Node, operation: &Operation, now| {
+        let key = TypedKey { store: &node.store, table: &typed(node), name: b"k", now };
+        key.write(None, operation).unwrap()
     };
     // Of the larger set not every row is looked at.
     for members in [1, 2_000] {
@@ -322,14 +329,15 @@ fn what_is_younger_than_the_end_of_a_life_outlives_it() {
         (0..members).for_each(|n| _ = run(&one, "k", insert(&n.to_string())));
         run(&one, "k", Operation::Expire(Some(end)));
         pull(&other, &one, "k");
-        at(&one, &Operation::Expire(Some(later.plus(50))), false, NOW.plus(10));
+        at(&one, &Operation::Expire(Some(later.plus(50))), NOW.plus(10));
         let member = insert("younger");
-        let added = at(&one, &member, false, later).unwrap();
+        let added = at(&one, &member, later).unwrap();
         let row = row(&other, "k", &member);
-        other.store.apply(&row, &added.delta, None, later).unwrap();
-        let begin = |now| at(&other, &Operation::Clear, true, now).is_some();
-        assert_eq!([begin(NOW), begin(later), begin(later)], [false, true, false]);
-        at(&other, &insert("own"), false, later);
+        other.store.apply(&row, &added, None, later).unwrap();
+        assert_eq!([NOW, later].map(|now| head(&other, "k").has_ended(now)), [false, true]);
+        at(&other, &Operation::Clear, later).unwrap();
+        assert!(!head(&other, "k").has_ended(later));
+        at(&other, &insert("own"), later);
         for _ in 0..2 {
             pull(&one, &other, "k");
             pull(&other, &one, "k");
@@ -346,33 +354,50 @@ fn the_rule_about_what_is_younger_is_missed() {
     is_missed(&[(meridian_types::Mutation::ClearWhatIsYounger, test)]);
 }
 
-pub(super) fn look(node: &Node, key: &str, operations: &[Operation]) -> Look {
-    let rows: Vec<_> = operations.iter().map(|operation| operation.subkey(None)).collect();
-    node.store.look(&typed(node), key.as_bytes(), &rows, NOW).unwrap()
+pub(super) fn kind(node: &Node, key: &str) -> Option<Kind> {
+    node.store.count(&typed(node), key.as_bytes(), NOW).unwrap().kind
+}
+
+/// Reads the row of an operation in a slot transaction.
+fn point_read(node: &Node, key: &str, operation: &Operation) -> Row {
+    let place = (typed(node).id, node.store.vnode_of(key.as_bytes()));
+    let subkey = operation.subkey(None).to_bytes();
+    let row = node
+        .store
+        .with_slot(place, None, NOW, |slot| slot.row(&slot.locate(key.as_bytes())?, &subkey));
+    row.unwrap().unwrap()
+}
+
+pub(super) fn head(node: &Node, key: &str) -> Head {
+    Head::of(point_read(node, key, &Operation::Clear).entries()).unwrap()
+}
+
+/// The elements in the rows of these operations, without those that a clear hides.
+pub(super) fn elements(node: &Node, key: &str, operations: &[Operation]) -> Vec<Option<Element>> {
+    let mask = Mask::from(head(node, key).cleared);
+    let element = |operation: &Operation| {
+        let row = point_read(node, key, operation);
+        Element::of(&operation.subkey(None), &mask.left_of(&row)).unwrap()
+    };
+    operations.iter().map(element).collect()
 }
 
 #[test]
 fn a_key_is_what_its_first_row_that_shows_something_says() {
     let node = Node::new(1);
     let (a, z) = (Operation::Insert(bytes("a")), Operation::Insert(bytes("z")));
-    assert_eq!(look(&node, "k", std::slice::from_ref(&a)).kind, None);
+    assert_eq!(kind(&node, "k"), None);
     run(&node, "k", a.clone());
     run(&node, "k", Operation::Clear);
     run(&node, "k", z.clone());
-    for asked in [std::slice::from_ref(&a), std::slice::from_ref(&z), &[]] {
-        assert_eq!(look(&node, "k", asked).kind, Some(Kind::Set), "{asked:?}");
-    }
-    let both = look(&node, "k", &[a, z.clone()]);
-    assert_eq!(both.elements, [None, Some(Element::Member(bytes("z")))], "`a` was cleared");
+    assert_eq!(kind(&node, "k"), Some(Kind::Set));
+    let both = elements(&node, "k", &[a, z]);
+    assert_eq!(both, [None, Some(Element::Member(bytes("z")))], "`a` was cleared");
     // As where another datacenter did not know of the set.
     run(&node, "k", Operation::Set(bytes("text")));
-    assert_eq!(
-        look(&node, "k", std::slice::from_ref(&z)).kind,
-        Some(Kind::Value),
-        "values come first"
-    );
+    assert_eq!(kind(&node, "k"), Some(Kind::Value), "values come first");
 
     run(&node, "k", Operation::Expire(Some(NOW)));
-    let ended = look(&node, "k", &[z]);
-    assert!(ended.has_ended && ended.kind.is_none() && ended.elements == [None], "{ended:?}");
+    assert!(head(&node, "k").has_ended(NOW));
+    assert_eq!(kind(&node, "k"), None);
 }

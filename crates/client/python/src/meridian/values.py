@@ -4,7 +4,6 @@ import enum
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import TypeVar
 
 from meridian._write_id import new_write_id
 from meridian.errors import SiblingsError
@@ -94,10 +93,6 @@ class Delete:
     context: bytes | None = None
     table: str | None = None
     """In an atomic batch, another `keyspace.table` of the same keyspace."""
-
-
-# Earlier releases offered this name for annotating pages.
-Entry = TypeVar("Entry")
 
 
 @dataclass(frozen=True)
