@@ -102,22 +102,44 @@ fn merge_run_and_merge_test_show_the_log_with_its_control_characters_escaped() {
 }
 
 #[tokio::test]
-async fn a_function_registers_despite_unusual_values_and_is_inspected_beside_its_folder() {
+async fn only_a_restore_registers_a_function_that_fails_on_unusual_values() {
     let cluster = Cluster::start("one-node").await.unwrap();
-    let (grpc, folder) = (cluster.nodes().unwrap().remove(0).grpc, tempfile::tempdir().unwrap());
+    let (node, folder) = (cluster.nodes().unwrap().remove(0), tempfile::tempdir().unwrap());
     fs::create_dir(folder.path().join("task")).unwrap();
     fs::write(folder.path().join("task/task.wat"), TRAPS_WHEN_DONE).unwrap();
-    for (line, expected) in [
-        ("merge register task task/task.wat --sample open --cases 300", "a = done"),
-        ("merge inspect task --json", r#""state":"active""#),
-        ("merge inspect task/task.wat", "meridian_log"),
-    ] {
+    let expect = |grpc: &str, line: &str, code, expected: &str| {
         let mut command = Command::new(binary().unwrap());
-        command.args(line.split(' ')).args(["--address", &grpc]).current_dir(folder.path());
+        command.args(line.split(' ')).args(["--address", grpc]).current_dir(folder.path());
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.success() && text.contains(expected), "{line}: {text}");
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{line}: {text}");
+    };
+    expect(
+        &node.grpc,
+        "merge register task task/task.wat --sample open --cases 300",
+        1,
+        "a = done",
+    );
+    let script = "export const samples = ['open'];
+        export function merge(siblings) { if (siblings.includes('done')) for (;;); return 'open'; }";
+    let request = "PUT /v1/merge-functions/task?timeout=2m";
+    let (status, _, reply) = http(&node.rest, request, script).unwrap();
+    assert!(status == 400 && reply.contains("done"), "{reply}");
+
+    // Without mutation the function passes, as it did in the releases that only warned.
+    for (line, expected) in [
+        ("merge register task task/task.wat --sample open --only-samples", "active"),
+        ("merge inspect task --json", r#""state":"active""#),
+        ("merge inspect task/task.wat", "meridian_log"),
+        ("table create app.tasks --policy merge:task", ""),
+        ("backup create backup", ""),
+    ] {
+        expect(&node.grpc, line, 0, expected);
     }
+    let other = Cluster::start("one-node").await.unwrap();
+    let grpc = other.nodes().unwrap().remove(0).grpc;
+    expect(&grpc, "restore backup", 0, "");
+    expect(&grpc, "merge inspect task --json", 0, r#""state":"active""#);
 }
 
 #[test]
@@ -133,14 +155,13 @@ fn help_lists_every_policy_and_consistency_level() {
 }
 
 #[test]
-fn config_check_lists_a_key_under_both_names_in_json() {
+fn config_check_lists_each_key_once_in_json() {
     let secret = "--set=cluster.secret=0123456789abcdef";
-    let (_, text) = run(&["config", "check", "--json", secret, "--set=doors.grpc=off"]);
+    let (_, text) = run(&["config", "check", "--json", secret, "--set=listen.grpc=off"]);
     let listing: Value = serde_json::from_str(&text).unwrap();
-    for key in ["doors.grpc", "listen.grpc"] {
-        let mut rows = listing["effective"].as_array().unwrap().iter();
-        assert!(rows.any(|row| row["key"] == key && row["value"] == "\"off\""), "{key}");
-    }
+    let rows = listing["effective"].as_array().unwrap().iter();
+    let off = rows.filter(|row| row["origin"] == "flag --set" && row["value"] == "\"off\"");
+    assert_eq!(Vec::from_iter(off.map(|row| &row["key"])), ["listen.grpc"]);
 }
 
 #[tokio::test]
@@ -179,14 +200,14 @@ async fn dev_reads_the_health_of_nodes_that_require_a_password() {
     let folder = tempfile::tempdir().unwrap();
     let (data, log) = (format!("--data={}", folder.path().display()), folder.path().join("out"));
     let mut dev = Command::new(binary().unwrap())
-        .args(["dev", &data, "--shape=two-dc-uneven", "--ports=auto", "--set=doors.password=p"])
+        .args(["dev", &data, "--topology=two-dc-uneven", "--ports=auto", "--set=listen.password=p"])
         .stdout(Stdio::null())
         .stderr(fs::File::create(&log).unwrap())
         .spawn()
         .unwrap();
     let is_up = || async { fs::read_to_string(&log).unwrap().contains("up in") };
     let started = eventually("the cluster is up", is_up).await;
-    let (code, text) = run(&["dev", "cut", "main", "spare", "--wait", &data]);
+    let (code, text) = run(&["dev", "partition", "main", "spare", "--wait", &data]);
     run(&["dev", "stop", &data]);
     dev.kill().unwrap();
     dev.wait().unwrap();

@@ -144,43 +144,6 @@ pub fn check(
     samples: &Samples,
     effort: Effort,
 ) -> Result<Passed, Refusal> {
-    let mut passed = check_ordinary(function, strength, samples, effort)?;
-    passed.values += check_unusual(function, strength, samples, effort)?;
-    Ok(passed)
-}
-
-/// The second part of [`check`]. Returns the number of values that the function accepted.
-///
-/// An application may never write these values, so a finding does not prevent registration.
-///
-/// # Errors
-/// [`Refusal::Broken`].
-#[doc(hidden)]
-pub fn check_unusual(
-    function: &dyn MergeFn,
-    strength: Strength,
-    samples: &Samples,
-    effort: Effort,
-) -> Result<usize, Refusal> {
-    if !effort.edits {
-        return Ok(0);
-    }
-    unusual::hold(function, strength, &samples.all_values(function), effort)
-        .map_err(Refusal::Broken)
-}
-
-/// The first part of [`check`], which a function must pass to be registered. Its cases must not
-/// change, because a function that a release registered has to register again.
-///
-/// # Errors
-/// As [`check`].
-#[doc(hidden)]
-pub fn check_ordinary(
-    function: &dyn MergeFn,
-    strength: Strength,
-    samples: &Samples,
-    effort: Effort,
-) -> Result<Passed, Refusal> {
     for golden in &samples.golden {
         let got = function.merge(&golden.siblings);
         if got.as_ref() != Ok(&golden.merged) {
@@ -200,6 +163,10 @@ pub fn check_ordinary(
     }
     large::hold(function, strength, (&values, cases.distinct()), effort)
         .map_err(Refusal::Broken)?;
+    let unusual = match effort.edits {
+        true => unusual::hold(function, strength, &values, effort).map_err(Refusal::Broken)?,
+        false => 0,
+    };
     let golden = samples.golden.len();
-    Ok(Passed { strength, values: cases.distinct().len(), cases: effort.cases, golden })
+    Ok(Passed { strength, values: cases.distinct().len() + unusual, cases: effort.cases, golden })
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::laws::{Counterexample, Effort, Refusal, Samples, check, check_ordinary, check_unusual};
+use crate::laws::{Counterexample, Effort, Samples, check};
 use crate::{MergeFault, MergeFn, Strength};
 
 #[derive(Clone, Serialize, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,13 +64,12 @@ fn keeps_the_first_blocked(a: Task, b: Task) -> Task {
 
 fn caught(function: &dyn MergeFn, values: &[&'static str]) -> Option<Counterexample> {
     let samples = Samples { values: values.iter().map(|&it| it.into()).collect(), golden: vec![] };
-    match check_unusual(function, Strength::Lattice, &samples, EFFORT) {
+    match super::hold(function, Strength::Lattice, &samples.all_values(function), EFFORT) {
         Ok(values) => {
             assert!(values > 10, "only {values} values were accepted");
             None
         }
-        Err(Refusal::Broken(found)) => Some(*found),
-        Err(other) => panic!("{other}"),
+        Err(found) => Some(*found),
     }
 }
 
@@ -81,12 +80,11 @@ fn assert_caught(mistakes: &[(&str, Join)]) {
 }
 
 #[test]
-fn the_full_check_finds_what_the_one_of_registration_passes() {
+fn the_check_tries_unusual_values_unless_it_keeps_to_the_samples() {
     let mistakes: [(Join, &str); 2] =
         [(cuts_a_title, "Zürich"), (keeps_the_first_blocked, "blocked")];
     for (join, cause) in mistakes {
         let (function, samples) = (Tasks(join), Samples::default());
-        check_ordinary(&function, Strength::Lattice, &samples, EFFORT).unwrap();
         let report = check(&function, Strength::Lattice, &samples, EFFORT).unwrap_err().to_string();
         assert!(report.contains(cause), "{report}");
         let only_samples = Effort { cases: 10, edits: false, ..EFFORT };
