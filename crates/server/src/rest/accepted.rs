@@ -1,37 +1,23 @@
 //! Decides what happens to the query parameters, headers and bodies that a route does not declare.
 
-use std::collections::BTreeMap;
-
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method};
 use meridian_service::{InSession, RequestError};
 use meridian_wire::client::SESSION as GRPC_SESSION;
 use meridian_wire::operations::NODE;
-use serde::de::IgnoredAny;
 
 use super::extract;
-use super::parameters::{Place, SESSION, WRITE_ID, pairs};
+use super::parameters::{CONSISTENCY, Place, SESSION, TIMEOUT, pairs};
 use super::problem::invalid;
 use super::route::Route;
 use crate::option_headers::{self, PRECONDITIONS, unsupported};
 
-/// The largest unused body that is searched for options.
-const UNUSED_BODY_BYTES: usize = 64 << 10;
+/// The largest body that can count as empty.
+const EMPTY_BODY_BYTES: usize = 64;
 
-/// The parameters that a client may add to all its requests. Any other name may be a misspelling.
-const COMMON: [&str; 10] = [
-    "timeout",
-    "consistency",
-    "ttl",
-    "expires",
-    "cursor",
-    "limit",
-    "prefix",
-    "values",
-    "if_exists",
-    "as",
-];
+/// The parameters that a client may add to all its requests.
+const COMMON: [&str; 2] = [TIMEOUT.name, CONSISTENCY.name];
 
 /// What one route accepts.
 pub(super) struct Accepted {
@@ -39,9 +25,9 @@ pub(super) struct Accepted {
     pub(super) action: &'static str,
     query: Vec<&'static str>,
     headers: Vec<&'static str>,
-    /// The undeclared parameters that it ignores; `None` for all.
-    ignored: Option<&'static [&'static str]>,
-    refused: Vec<&'static str>,
+    /// Browsers and monitors add parameters of their own to pages and probes.
+    is_page: bool,
+    refused_headers: Vec<&'static str>,
     has_body: bool,
 }
 
@@ -50,28 +36,11 @@ fn names(route: &Route, of_headers: bool) -> impl Iterator<Item = &'static str> 
     parameters.filter(move |it| (it.place == Place::Header) == of_headers).map(|it| it.name)
 }
 
-fn ignored(route: &Route) -> Option<&'static [&'static str]> {
-    // Browsers and monitors add parameters of their own to pages and probes.
-    if route.parameters.is_empty() || route.name == "GetReadiness" {
-        return None;
-    }
-    // Beside a route's own selectors, a `prefix` or `limit` would be expected to select too.
-    let selects = route.parameters.iter().any(|it| it.place == Place::OwnQuery);
-    Some(if selects && route.name != "Scan" { &[] } else { &COMMON })
-}
-
-/// The options that would give a wrong result if the route ignored them. It refuses those that it
-/// does not declare. `docs/upgrading.md` lists them.
-fn refused(route: &Route) -> Vec<&'static str> {
+/// The headers that would give a wrong result if the route ignored them. It refuses those that it
+/// does not declare. `docs/reference/api.md` lists them.
+fn refused_headers(route: &Route) -> Vec<&'static str> {
     let mut refused = match route.name {
-        "Put" | "Batch" => vec!["if_exists", "meridian-context", "meridian-expires"],
-        "CommitBatch" => {
-            vec!["if_exists", "ttl", "expires", "meridian-context", "meridian-expires"]
-        }
-        "UpdateMap" | "UpdateList" => vec!["if_exists"],
-        "DropTable" | "TruncateTable" => vec!["prefix"],
-        "CreateTable" | "AlterTable" => vec!["ttl", "expires"],
-        "ChangeMergeFunction" => vec!["as"],
+        "Put" | "Batch" | "CommitBatch" => vec!["meridian-context", "meridian-expires"],
         "GetMetrics" | "GetHealth" | "GetLiveness" | "GetReadiness" | "GetLayout"
         | "ChangeLayout" => vec![NODE],
         _ => Vec::new(),
@@ -87,15 +56,6 @@ fn refused(route: &Route) -> Vec<&'static str> {
         refused.push(GRPC_SESSION);
     }
     refused
-}
-
-/// The names of the fields of a JSON object or a form. A null asks for nothing.
-fn field_names(body: &[u8]) -> Vec<String> {
-    if let Ok(object) = serde_json::from_slice::<BTreeMap<String, Option<IgnoredAny>>>(body) {
-        return object.into_iter().filter_map(|(name, value)| value.map(|_| name)).collect();
-    }
-    let form = String::from_utf8_lossy(body);
-    form.split('&').filter_map(|pair| Some(pair.split_once('=')?.0.to_owned())).collect()
 }
 
 /// Replaces `Meridian-Session: parts=N` with the values of the numbered headers. A proxy limits the
@@ -129,46 +89,35 @@ impl Accepted {
             action: &route.path[route.pattern().len()..],
             query: names(route, false).collect(),
             headers: names(route, true).collect(),
-            ignored: ignored(route),
-            refused: refused(route),
+            is_page: route.parameters.is_empty() || route.name == "GetReadiness",
+            refused_headers: refused_headers(route),
             has_body: route.body.is_some() || route.is_rpc,
         }
     }
 
     pub(super) async fn check(&self, mut request: Request) -> Result<Request, RequestError> {
-        let is_refused = |name: &str| self.refused.contains(&name);
+        let is_refused = |name: &str| self.refused_headers.contains(&name);
         if self.headers.contains(&SESSION.name) {
             gather_session(request.headers_mut())?;
         }
         option_headers::filter(request.headers_mut(), &self.headers, is_refused)?;
-        let Some(ignored) = self.ignored else { return Ok(request) };
+        if self.is_page {
+            return Ok(request);
+        }
         for (name, _) in pairs(request.uri()) {
-            let name = &*name;
-            if !self.query.contains(&name) && (is_refused(name) || !ignored.contains(&name)) {
-                return Err(invalid("query", unsupported(name, &self.query)));
+            if !self.query.contains(&&*name) && !COMMON.contains(&&*name) {
+                return Err(invalid("query", unsupported(&name, &self.query)));
             }
         }
         if !self.has_body && !request.body().is_end_stream() {
             let body: Body = std::mem::take(request.body_mut());
-            let body = to_bytes(body, UNUSED_BODY_BYTES).await.unwrap_or_default();
-            if let Some(name) = field_names(&body).iter().find(|it| self.is_misplaced(it)) {
-                let why = format!("this request takes no body, so `{name}` would be ignored");
-                return Err(invalid("body", why));
+            // Generated clients send an empty object where they have nothing to send.
+            let body = to_bytes(body, EMPTY_BODY_BYTES).await;
+            if !body.is_ok_and(|body| matches!(body.trim_ascii(), b"" | b"{}")) {
+                let why = "this request takes no body; send options in the query or as headers";
+                return Err(invalid("body", why.to_owned()));
             }
         }
         Ok(request)
-    }
-
-    /// Whether a field of an unused body names an option that affects the result.
-    fn is_misplaced(&self, field: &str) -> bool {
-        let header = match field {
-            "timeout" | "request_id" => return false,
-            "write_id" => WRITE_ID.name.to_owned(),
-            _ => field.replace('_', "-"),
-        };
-        let mut headers = self.headers.iter().map(|it| it.trim_start_matches("Meridian-"));
-        self.query.contains(&field)
-            || self.refused.contains(&field)
-            || headers.any(|it| it.eq_ignore_ascii_case(&header))
     }
 }
