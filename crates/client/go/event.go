@@ -53,7 +53,7 @@ func decodeChange(m *pb.KeyChange) (change Change, ok bool) {
 	return change, ok
 }
 
-// unpack decodes the types that have no KeyKind of their own, as watch.proto describes.
+// unpack decodes the types that a watch reports without a KeyKind of their own, as watch.proto describes.
 func (c *Change) unpack() bool {
 	switch rows := c.Typed.GetElements(); {
 	case len(rows) == 0:

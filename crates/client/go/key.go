@@ -92,12 +92,8 @@ func (k typedKey) find(ctx context.Context, member ...[]byte) (*pb.Element, erro
 	found, err := k.read(ctx, &pb.ReadKeyRequest{
 		Part: &pb.ReadKeyRequest_Members_{Members: &pb.ReadKeyRequest_Members{Kind: k.kind, Names: member}},
 	})
-	switch {
-	case len(found.GetElements()) > 0:
+	if len(found.GetElements()) > 0 {
 		return found.Elements[0].Element, nil
-	case found.GetKind() == pb.KeyKind_KEY_KIND_MV_REGISTER:
-		// A list has the kind of a register, but not its element.
-		return nil, k.wrongType()
 	}
 	return nil, err
 }

@@ -30,7 +30,8 @@ pub(super) fn kind_of(number: i32) -> Result<Option<Kind>, ()> {
 }
 
 fn kind(number: i32) -> Result<Option<Kind>, RequestError> {
-    kind_of(number).map_err(|()| invalid("kind", format!("{number}; see enum KeyKind")))
+    kind_of(number)
+        .map_err(|()| invalid("kind", format!("{number}; a request takes KeyKind 0 to 9")))
 }
 
 fn scored(member: Bytes, score: f64) -> v1::ScoredMember {
@@ -290,8 +291,14 @@ impl TryFrom<v1::Element> for Element {
     }
 }
 
+/// Lists, streams and bounded counters are stored under one [`Kind`].
 fn shown_kind(number: i32) -> Result<Option<Kind>, Malformed> {
-    kind_of(number).map_err(|()| Malformed { what: "kind of a key" })
+    match v1::KeyKind::try_from(number) {
+        Ok(v1::KeyKind::List | v1::KeyKind::Stream | v1::KeyKind::BoundedCounter) => {
+            Ok(Some(Kind::LIST))
+        }
+        _ => kind_of(number).map_err(|()| Malformed { what: "kind of a key" }),
+    }
 }
 
 impl From<ChangeOutcome> for v1::ChangeResponse {

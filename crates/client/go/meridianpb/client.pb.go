@@ -174,33 +174,45 @@ const (
 	KeyKind_KEY_KIND_MAP           KeyKind = 7
 	KeyKind_KEY_KIND_SORTED_SET    KeyKind = 8
 	KeyKind_KEY_KIND_HYPER_LOG_LOG KeyKind = 9
+	// Only Kv.ReadKey reports the following types. Watches and Kv.Change report them as registers.
+	KeyKind_KEY_KIND_LIST KeyKind = 10
+	// A Redis stream. Its elements are encoded rows; Streams.Range returns its entries.
+	KeyKind_KEY_KIND_STREAM KeyKind = 11
+	// A bounded counter. Its element is an encoded row; BoundedCounters.Get returns its value.
+	KeyKind_KEY_KIND_BOUNDED_COUNTER KeyKind = 12
 )
 
 // Enum value maps for KeyKind.
 var (
 	KeyKind_name = map[int32]string{
-		0: "KEY_KIND_UNSPECIFIED",
-		1: "KEY_KIND_VALUE",
-		2: "KEY_KIND_MV_REGISTER",
-		3: "KEY_KIND_FLAG",
-		4: "KEY_KIND_G_COUNTER",
-		5: "KEY_KIND_SET",
-		6: "KEY_KIND_G_SET",
-		7: "KEY_KIND_MAP",
-		8: "KEY_KIND_SORTED_SET",
-		9: "KEY_KIND_HYPER_LOG_LOG",
+		0:  "KEY_KIND_UNSPECIFIED",
+		1:  "KEY_KIND_VALUE",
+		2:  "KEY_KIND_MV_REGISTER",
+		3:  "KEY_KIND_FLAG",
+		4:  "KEY_KIND_G_COUNTER",
+		5:  "KEY_KIND_SET",
+		6:  "KEY_KIND_G_SET",
+		7:  "KEY_KIND_MAP",
+		8:  "KEY_KIND_SORTED_SET",
+		9:  "KEY_KIND_HYPER_LOG_LOG",
+		10: "KEY_KIND_LIST",
+		11: "KEY_KIND_STREAM",
+		12: "KEY_KIND_BOUNDED_COUNTER",
 	}
 	KeyKind_value = map[string]int32{
-		"KEY_KIND_UNSPECIFIED":   0,
-		"KEY_KIND_VALUE":         1,
-		"KEY_KIND_MV_REGISTER":   2,
-		"KEY_KIND_FLAG":          3,
-		"KEY_KIND_G_COUNTER":     4,
-		"KEY_KIND_SET":           5,
-		"KEY_KIND_G_SET":         6,
-		"KEY_KIND_MAP":           7,
-		"KEY_KIND_SORTED_SET":    8,
-		"KEY_KIND_HYPER_LOG_LOG": 9,
+		"KEY_KIND_UNSPECIFIED":     0,
+		"KEY_KIND_VALUE":           1,
+		"KEY_KIND_MV_REGISTER":     2,
+		"KEY_KIND_FLAG":            3,
+		"KEY_KIND_G_COUNTER":       4,
+		"KEY_KIND_SET":             5,
+		"KEY_KIND_G_SET":           6,
+		"KEY_KIND_MAP":             7,
+		"KEY_KIND_SORTED_SET":      8,
+		"KEY_KIND_HYPER_LOG_LOG":   9,
+		"KEY_KIND_LIST":            10,
+		"KEY_KIND_STREAM":          11,
+		"KEY_KIND_BOUNDED_COUNTER": 12,
 	}
 )
 
@@ -8916,7 +8928,7 @@ const file_meridian_v1_client_proto_rawDesc = "" +
 	"\tCondition\x12\x12\n" +
 	"\x0eCONDITION_NONE\x10\x00\x12\x14\n" +
 	"\x10CONDITION_ABSENT\x10\x01\x12\x15\n" +
-	"\x11CONDITION_PRESENT\x10\x02*\xe9\x01\n" +
+	"\x11CONDITION_PRESENT\x10\x02*\xaf\x02\n" +
 	"\aKeyKind\x12\x18\n" +
 	"\x14KEY_KIND_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eKEY_KIND_VALUE\x10\x01\x12\x18\n" +
@@ -8927,7 +8939,11 @@ const file_meridian_v1_client_proto_rawDesc = "" +
 	"\x0eKEY_KIND_G_SET\x10\x06\x12\x10\n" +
 	"\fKEY_KIND_MAP\x10\a\x12\x17\n" +
 	"\x13KEY_KIND_SORTED_SET\x10\b\x12\x1a\n" +
-	"\x16KEY_KIND_HYPER_LOG_LOG\x10\t*=\n" +
+	"\x16KEY_KIND_HYPER_LOG_LOG\x10\t\x12\x11\n" +
+	"\rKEY_KIND_LIST\x10\n" +
+	"\x12\x13\n" +
+	"\x0fKEY_KIND_STREAM\x10\v\x12\x1c\n" +
+	"\x18KEY_KIND_BOUNDED_COUNTER\x10\f*=\n" +
 	"\x05Shows\x12\x11\n" +
 	"\rSHOWS_NOTHING\x10\x00\x12\x10\n" +
 	"\fSHOWS_BEFORE\x10\x01\x12\x0f\n" +

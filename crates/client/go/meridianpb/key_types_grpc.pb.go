@@ -27,7 +27,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type KeyTypesClient interface {
-	// Unlike KeyKind, it tells lists, streams and bounded counters from registers.
+	// Names the type of a key as REST does.
 	Get(ctx context.Context, in *GetKeyTypeRequest, opts ...grpc.CallOption) (*KeyTypeResponse, error)
 }
 
@@ -53,7 +53,7 @@ func (c *keyTypesClient) Get(ctx context.Context, in *GetKeyTypeRequest, opts ..
 // All implementations must embed UnimplementedKeyTypesServer
 // for forward compatibility.
 type KeyTypesServer interface {
-	// Unlike KeyKind, it tells lists, streams and bounded counters from registers.
+	// Names the type of a key as REST does.
 	Get(context.Context, *GetKeyTypeRequest) (*KeyTypeResponse, error)
 	mustEmbedUnimplementedKeyTypesServer()
 }

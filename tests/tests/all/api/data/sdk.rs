@@ -46,11 +46,49 @@ pub(super) async fn check(client: &Client, node: &Node) {
         assert_eq!((typed.key(key).data_type().await.unwrap(), name.as_deref()), expected.unzip());
     }
 
+    key_kinds(node, &channel).await;
+
     let (mut grpc, mut read) = (ItemsClient::new(channel), v1::ReadItemsRequest::default());
     (read.table, read.partition) = ("app.items".into(), "many".into());
     assert_eq!(grpc.read(read.clone()).await.unwrap().into_inner().items.len(), 100);
     read.consistency = 99;
     assert_eq!(grpc.read(read).await.unwrap_err().code(), Code::InvalidArgument);
+}
+
+/// `Kv.ReadKey` reports the same kind whichever part of a key it reads.
+async fn key_kinds(node: &Node, channel: &Channel) {
+    use v1::KeyKind::{BoundedCounter, List, MvRegister, Stream, Unspecified};
+    use v1::read_key_request::{ElementPage, Part};
+
+    let mut redis = meridian_tests::sockets::Resp::connect(&node.resp).unwrap();
+    for id in ["1-1", "2-1"] {
+        assert_eq!(redis.tell(&["XADD", "log", id, "f", "v"]).unwrap(), id);
+    }
+    assert_eq!(redis.tell(&["RPUSH", "queue", "a", "b"]).unwrap(), ":2");
+    let mut kv = v1::kv_client::KvClient::new(channel.clone());
+    let operation =
+        Some(v1::Operation { operation: Some(v1::operation::Operation::Assign("v".into())) });
+    let steps = vec![v1::Step { operation, ..Default::default() }];
+    let (table, key) = ("app.typed".into(), "register".into());
+    kv.change(v1::ChangeRequest { table, key, steps, ..Default::default() }).await.unwrap();
+
+    let page = |after| Some(Part::Page(ElementPage { after, limit: 1 }));
+    for (table, key, kind) in [
+        ("app.typed", "register", MvRegister),
+        ("app.typed", "seats", BoundedCounter),
+        ("app.typed", "missing", Unspecified),
+        ("redis.db0", "queue", List),
+        ("redis.db0", "log", Stream),
+    ] {
+        let mut parts = vec![None, Some(Part::Count(true)), page(None)];
+        while let Some(part) = parts.pop() {
+            let (table, key) = (table.into(), key.into());
+            let read = v1::ReadKeyRequest { table, key, part, ..Default::default() };
+            let found = kv.read_key(read.clone()).await.unwrap().into_inner();
+            assert_eq!(found.kind(), kind, "{read:?}");
+            parts.extend(found.next.map(|next| page(Some(next))));
+        }
+    }
 }
 
 async fn items(client: &Client) {

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import ClassVar, TypeVar
 
 from meridian import _hyperloglog
-from meridian.aio._key import PAGE_ELEMENTS, Key, wrong_type
+from meridian.aio._key import PAGE_ELEMENTS, Key
 from meridian.errors import MeridianError
 from meridian.v1 import client_pb2 as pb
 from meridian.values import Data, _encode
@@ -71,9 +71,6 @@ class Register(_Handle):
     async def get(self) -> list[bytes]:
         first = pb.ReadKeyRequest.Members(kind=pb.KEY_KIND_MV_REGISTER)
         found = await self._key.read(pb.ReadKeyRequest(members=first), first.kind)
-        # A list has the same kind, but not the register's element.
-        if found.kind and not found.elements:
-            raise wrong_type(first.kind)
         return [value for it in found.elements for value in it.element.versions.values]
 
 
