@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_merge::Strength;
 use meridian_merge::laws::{Golden, Refusal, check};
+use meridian_merge_wasm::is_javascript;
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView, Outcome, RegisterModule,
     Request,
@@ -39,7 +40,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
     output.note(format_args!("testing {} here, and then on every node", test.function));
     let strength = match check(&*module, test.strength, &samples, test.effort()) {
         Ok(_) => test.strength,
-        Err(Refusal::NoSamples) if is_script => {
+        Err(Refusal::NoSamples) if is_javascript(&wasm) => {
             output.warn(format!(
                 "{} has no samples, so it was not tested. It registers as a resolver, which merges \
                  on reads but never folds stored siblings. To test the merge laws, export \
