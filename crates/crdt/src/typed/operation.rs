@@ -120,6 +120,7 @@ impl Operation {
     /// The delta that does it; `None` where nothing changes, so that nothing need be written.
     ///
     /// It replaces all that is there of the row and nothing else, and says all that it replaces.
+    /// It sets no deadline, because the TTL of a key needs [`Expiry::expire`](super::Expiry::expire).
     ///
     /// # Errors
     /// What cannot be done to the value that is there.
@@ -179,11 +180,11 @@ impl Operation {
         let mask = seen.masks.last().copied().unwrap_or(&nothing);
         let head = match self {
             // Whatever a field holds but a value has a head row before it: see [`Subkey`].
-            Self::Expire(None) if seen.masks.len() > 1 && seen.entries().all(is_tombstone) => {
+            Self::Expire(_) if seen.masks.len() > 1 && seen.entries().all(is_tombstone) => {
                 Head { cleared: mask.dots().clone(), expires: None }
             }
-            Self::Expire(None) if Head::of(seen.entries())?.expires.is_none() => return Ok(None),
-            Self::Expire(at) => Head { cleared: mask.dots().clone(), expires: *at },
+            Self::Expire(_) if Head::of(seen.entries())?.expires.is_none() => return Ok(None),
+            Self::Expire(_) => Head { cleared: mask.dots().clone(), expires: None },
             _ => Head { cleared: mask.clearing(seen.clock, seen.spared), expires: None },
         };
         Ok(Some(Some(head.to_bytes())))

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Head, Mask, Operation, Refused, Seen, Subkey};
-use meridian_crdt::{Delta, DotSet};
+use meridian_crdt::{Delta, DotSet, Entry};
 use meridian_store::{SlotWrite, Store};
 use meridian_types::{Millis, RowName, TableDef};
 
@@ -13,6 +13,13 @@ pub(crate) struct TypedKey<'a> {
     pub(crate) table: &'a TableDef,
     pub(crate) name: &'a [u8],
     pub(crate) now: Millis,
+}
+
+/// A TTL as early 0.1.0 stored it, which the store must still honour.
+fn whole_key_deadline(seen: &Seen<'_>, at: Millis) -> Delta {
+    let value = Some(Head { cleared: seen.masks[0].dots().clone(), expires: Some(at) }.to_bytes());
+    let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
+    Delta { entry, context: seen.row.reader_context(seen.clock) }
 }
 
 impl TypedKey<'_> {
@@ -39,7 +46,11 @@ impl TypedKey<'_> {
             let masks = &Vec::from_iter(&masks);
             let (dot, stamp) = (slot.first_dot().unwrap(), slot.next_stamp());
             let seen = Seen { row: &row, masks, clock: slot.clock(), dot, stamp, spared };
-            let Some(delta) = operation.delta(&seen)? else { return Ok(None) };
+            let delta = match operation {
+                Operation::Expire(Some(at)) => Some(whole_key_deadline(&seen, *at)),
+                _ => operation.delta(&seen)?,
+            };
+            let Some(delta) = delta else { return Ok(None) };
             let name = RowName::join(name, &subkey.to_bytes());
             let group = slot.commit(vec![SlotWrite { key, name, delta, stored: Some(row) }]);
             Ok(group.unwrap().pop().map(|(_, delta)| delta))

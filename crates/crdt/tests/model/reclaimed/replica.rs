@@ -9,6 +9,7 @@ use meridian_crdt::{Actor, ConflictPolicy, Delta, Dot, DotSet, Entry, Row, Vnode
 use meridian_types::{Hlc, Incarnation, Millis, NodeId};
 
 use super::{Command, Mutation};
+use crate::released::cells;
 
 const POLICY: ConflictPolicy = ConflictPolicy::Siblings;
 pub(super) const HEAD: usize = 0;
@@ -85,7 +86,10 @@ impl Replica {
 
     pub(super) fn run(&mut self, command: Command, stamp: Hlc) -> Option<(usize, Delta)> {
         let (place, operation) = self.operation(command);
-        self.write(place, stamp, |seen| operation.delta(seen).unwrap())
+        self.write(place, stamp, |seen| match operation {
+            Operation::Expire(_) => cells::delta(&operation, seen).unwrap(),
+            _ => operation.delta(seen).unwrap(),
+        })
     }
 
     /// Resets the counter before a clear.
