@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use procfs_core::FromRead;
+use procfs_core::process::Status;
 
 /// The shortest interval over which the command rate is measured.
 const RATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,12 +52,8 @@ impl Stats {
 
 /// The current and peak resident memory in bytes, if the system reports them.
 pub(crate) fn process_memory() -> Option<(u64, u64)> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let field = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
-    };
-    Some((field("VmRSS:")?, field("VmHWM:")?))
+    let status = Status::from_file("/proc/self/status").ok()?;
+    Some((status.vmrss? * 1024, status.vmhwm? * 1024))
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ proptest! {
 fn a_batch_keeps_its_bytes_and_survives_damage() {
     let write = samples::a_write("k".into(), "v".into());
     let frame = batch(&[written(300), write.clone(), written(44)]);
-    let hex = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
+    let hex = hex::encode(&frame);
     assert_eq!(
         hex,
         "024e030107000000000000000111111111111111111111111111111111000102ac02016b14110301020304050607082a\

@@ -1,7 +1,6 @@
 //! Messages as other versions and other processes have them. A change of these bytes is a change
 //! of the protocol: see [`crate::replica::PROTOCOL`].
 
-use std::fmt::Write;
 use std::sync::Arc;
 
 use meridian_coordinator::message::{
@@ -24,13 +23,6 @@ use super::catalogs::a_catalog;
 use super::samples::{a_multi_get, a_write};
 use crate::replica::*;
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut out, byte| {
-        write!(out, "{byte:02x}").unwrap();
-        out
-    })
-}
-
 #[track_caller]
 pub(super) fn golden(body: PeerBody, expected: &str) {
     let message = PeerMessage { call: 300, trace: None, deadline_ms: None, body };
@@ -39,7 +31,7 @@ pub(super) fn golden(body: PeerBody, expected: &str) {
 
 #[track_caller]
 fn whole(message: &PeerMessage, expected: &str) {
-    assert_eq!(hex(&message.encode()), expected);
+    assert_eq!(hex::encode(message.encode()), expected);
 }
 
 #[test]
@@ -178,10 +170,7 @@ fn a_pull_of_several_vnodes() {
     golden(PeerBody::RepairReply(RepairReply::Page(alike)), "08ac02320c1a0a0a0201002202100f4001");
     let pages = PulledPages { covered: vec![VnodeId(3)], pages: vec![(VnodeId(300), page)] };
     let body = PeerBody::RepairReply(RepairReply::Pages(pages));
-    let decode = |hex: &str| {
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        PeerMessage::decode((0..hex.len()).step_by(2).map(byte).collect())
-    };
+    let decode = |text: &str| PeerMessage::decode(hex::decode(text).unwrap().into());
     let unchecked = "08ac02322a2a280a01031202ac021a1f0a0e01010100000000000000020100001209080212016b1a0201002202100f";
     assert_eq!(decode(unchecked).unwrap().body, body);
     let checked = "08ac0232332a310a01031202ac021a280a0e01010100000000000000020100001209080212016b1a0201002202100f59f1d5c40d4fc935de";
