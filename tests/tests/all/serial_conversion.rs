@@ -84,7 +84,8 @@ async fn no_lock_is_granted_twice_in_a_rolling_upgrade_with_an_unconverted_table
         servers.stop(upgraded).await?;
         servers.start(&binary()?).await?;
         if upgraded == 0 {
-            let (.., refusal) = http(&nodes[0].rest, "POST /v1/prepare-export", "{}")?;
+            let (.., refusal) =
+                http(&nodes[0].rest, "POST /v1/prepare-export", r#"{"replicas":"all"}"#)?;
             assert!(refusal.contains("is converting"), "no backup may miss a value: {refusal}");
         }
         for (key, holder) in held.iter_mut().filter(|(key, _)| key.starts_with("busy")) {
