@@ -183,10 +183,18 @@ async fn upgrade_while_a_member_is_down(servers: &mut Servers) -> Result<()> {
     servers.stop(OLD).await?;
     servers.start(&newer).await?;
 
-    // The rebuilt replica is now part of every quorum.
+    // The rebuilt replica is now part of every quorum. It has lost its Paxos votes with its disk, so
+    // serial reads still need both other replicas.
+    let prefixes = ["flushed", &upgraded.name, &old.name];
     servers.stop(UPGRADED).await?;
-    for prefix in ["flushed", &upgraded.name, &old.name] {
-        check(old, prefix, "LOCAL_QUORUM").await?;
+    for item in Release::FOURTH.items().iter().filter(|it| !it.name.contains("serial")) {
+        for prefix in prefixes {
+            item.check(target(old, prefix), "LOCAL_QUORUM").await?;
+        }
+    }
+    servers.start(&newer).await?;
+    for prefix in prefixes {
+        check(old, prefix, "ALL").await?;
     }
     for node in [upgraded, old] {
         let get = format!("GET /v1/kv/rf3/lww/new-disk-{}?consistency=LOCAL_QUORUM", node.name);
