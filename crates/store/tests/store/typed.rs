@@ -365,7 +365,11 @@ fn point_read(node: &Node, key: &str, operation: &Operation) -> Row {
     let row = node
         .store
         .with_slot(place, None, NOW, |slot| slot.row(&slot.locate(key.as_bytes())?, &subkey));
-    row.unwrap().unwrap()
+    match row {
+        // A vnode that has moved away has no rows.
+        Err(StoreError::Left { .. }) => Row::default(),
+        row => row.unwrap().unwrap(),
+    }
 }
 
 pub(super) fn head(node: &Node, key: &str) -> Head {
