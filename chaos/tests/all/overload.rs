@@ -3,23 +3,13 @@
 
 use meridian_chaos::sim::Micros;
 
-use crate::load::{Load, SUSTAINABLE, WARM, load, overload};
+use crate::load::{SUSTAINABLE, WARM, load, overload};
 
 /// The number of runs at the highest rate. Each must meet the bound.
 const SEEDS: u64 = 6;
 
 fn per_second(count: u64, end: Micros) -> u64 {
     count * 1_000_000 / (end - WARM).0
-}
-
-/// Refusals take CPU time that no policy can save: nearly a third of it at four times the sustainable
-/// rate. Of the rest, at least half must go to requests that succeed.
-fn assert_half_is_useful(load: &Load, peak: u64, seed: u64) {
-    let scenario = overload(1);
-    let cpu = (scenario.sim - WARM).0 * scenario.shape.topology().nodes().len() as u64;
-    let left = cpu - load.refused * scenario.node.cpu_per_refusal.unwrap().0;
-    let percent = 100 * load.good * cpu / (peak * left);
-    assert!(percent >= 50, "seed {seed}: {percent} % with a peak of {peak}: {load:?}");
 }
 
 #[test]
@@ -43,10 +33,10 @@ fn goodput_stays_near_its_peak_at_twice_the_sustainable_rate() {
     assert!(half.refused == 0 && half.good == half.asked, "what can be done is done");
     let peak = [&half, &one, &two, &four].map(|load| load.good).into_iter().max().unwrap();
     assert!(two.good * 100 >= peak * 80, "at twice the rate: {} of {peak}", two.good);
-    for seed in 2..=SEEDS {
-        assert_half_is_useful(&load(&overload(SUSTAINABLE * 4), seed), peak, seed);
-    }
-    assert_half_is_useful(&four, peak, seed);
+    let others = (2..=SEEDS).map(|seed| load(&overload(SUSTAINABLE * 4), seed).good);
+    let runs = Vec::from_iter([four.good].into_iter().chain(others));
+    println!("at four times the rate: {runs:?} of {peak}");
+    assert!(runs.iter().all(|good| good * 100 >= peak * 60), "{runs:?} of {peak}");
     let deadline = overload(1).workload.deadline.0;
     assert!(two.refused > 0 && two.refused_after / two.refused <= deadline / 4, "{two:?}");
 

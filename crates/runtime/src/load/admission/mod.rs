@@ -13,6 +13,10 @@
 //!   means that the process paused; two in a row mean overload. As in `CoDel` (Nichols and Jacobson
 //!   2012), the standing delay matters, not the peak.
 //!
+//! Timer lag shows an overload late, and ends whenever refusals have drained the queue. A node that
+//! has refused for it is therefore *shedding*: it measures shorter queues too, and keeps the rate, so
+//! that it does not admit another burst that it cannot finish.
+//!
 //! An idle node measures nothing and sleeps.
 //!
 //! The module is pure except for shared counters: time is an argument.
@@ -58,6 +62,9 @@ const FULL_LAG_MS: u64 = 250;
 /// The expected wait above which the node is congested.
 const CONGESTED_WAIT_MS: u64 = 500;
 
+/// How long a node is shedding after its last refusal.
+const SHEDDING_MS: u64 = 1_000;
+
 /// Why a request was refused. No work was done for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overloaded {
@@ -84,6 +91,8 @@ pub(crate) struct Admission {
     lag_ms: AtomicU64,
     /// Twice the lag of the last timer.
     lag_limit_ms: AtomicU64,
+    /// Until when the node is shedding.
+    sheds_until: AtomicU64,
     /// When the next tick is due.
     due: AtomicU64,
     last: Mutex<Tick>,
@@ -131,13 +140,29 @@ impl Admission {
             return Some(Overloaded::Bytes);
         }
         let at_most_ms = left_ms / PART_FOR_WAITING;
-        (self.wait_ms(before, now) > at_most_ms).then_some(Overloaded::Wait { at_most_ms })
+        if self.wait_ms(before, now) <= at_most_ms {
+            return None;
+        }
+        if self.is_shedding(now) || self.measured_lag_ms(now) >= TICK_MS {
+            self.sheds_until.store(now.plus(SHEDDING_MS).0, Ordering::Relaxed);
+        }
+        Some(Overloaded::Wait { at_most_ms })
+    }
+
+    fn is_shedding(&self, now: Millis) -> bool {
+        now.0 < self.sheds_until.load(Ordering::Relaxed)
+    }
+
+    fn has_queue(&self) -> bool {
+        self.requests.load(Ordering::Relaxed) > FREE_REQUESTS
     }
 
     /// The expected wait behind `before` queued bytes.
     fn wait_ms(&self, before: u64, now: Millis) -> u64 {
         let queued = match self.per_second.load(Ordering::Relaxed) {
             0 => 0,
+            // Only a queue renews the rate, so a low one must not prevent a queue.
+            _ if !self.has_queue() => 0,
             per_second => before.saturating_mul(1_000) / per_second,
         };
         queued.saturating_add(STEPS * self.lag_ms(now))
@@ -182,8 +207,8 @@ impl Admission {
     /// Takes a sample. Returns whether the node was idle since the last tick, with no timer lag.
     fn measure(&self, lag_ms: u64, now: Millis) -> bool {
         let answered = self.answered();
-        let busy =
-            self.waiting() > FREE_BYTES && self.requests.load(Ordering::Relaxed) > FREE_REQUESTS;
+        let is_shedding = self.is_shedding(now);
+        let busy = self.has_queue() && (is_shedding || self.waiting() > FREE_BYTES);
         let mut last = self.last.lock();
         let before = std::mem::replace(&mut *last, Tick { at: now, answered, busy, lag_ms });
         drop(last);
@@ -192,6 +217,7 @@ impl Admission {
         let idle = answered == before.answered && self.waiting() == 0;
         let took = now.since(before.at);
         let per_second = match (busy && before.busy, took) {
+            (false, _) if is_shedding => self.per_second.load(Ordering::Relaxed),
             (false, _) => 0,
             (true, 0) => return false,
             (true, took) => {
@@ -203,7 +229,7 @@ impl Admission {
             }
         };
         self.per_second.store(per_second, Ordering::Relaxed);
-        idle && lag_ms == 0
+        idle && lag_ms == 0 && !is_shedding
     }
 
     /// The total size of admitted requests.

@@ -186,3 +186,22 @@ fn a_large_request_that_waits_for_a_replica_refuses_no_other() {
     (0..5).for_each(|_| node.tick_late(0));
     assert_eq!(node.offer(10), 10);
 }
+
+#[test]
+fn a_node_that_has_refused_for_lag_admits_no_burst_until_the_overload_ends() {
+    let mut node = Driven::new();
+    assert_eq!(node.offer(400), 400);
+    node.tick_late(300);
+    for _ in 0..4 {
+        // About 285 requests per second are answered.
+        node.answer(100);
+        node.tick_late(300);
+        assert_eq!(node.offer(1), 0);
+    }
+    node.tick_late(0);
+    let admitted = node.offer(1_000);
+    assert!((FREE_REQUESTS..300).contains(&admitted), "{admitted}");
+    node.answer(admitted);
+    (0..=SHEDDING_MS / TICK_MS).for_each(|_| node.tick_late(0));
+    assert_eq!(node.offer(1_000), 1_000);
+}
