@@ -81,16 +81,21 @@ impl Indexer<'_> {
         let _step = self.index.pace.lock();
         self.load_marks(function)?;
         let marks = Vec::from_iter(backlog.lock().marks().iter().take(STEP_ROWS).cloned());
-        let (mut bytes, mut stored) = (0, 0);
+        let (mut bytes, mut stored, mut skipped) = (0, 0, 0);
         for mark in &marks {
             let (_, key) = self.locate(&mark.slice_ref(index::marked_key(mark)));
             let work = || self.merge_row(mark, merge, &mut bytes);
-            stored += usize::from(self.table.set_aside.or_skip(&key, work)? == Some(true));
+            match self.table.set_aside.or_skip(&key, work)? {
+                Some(is_stored) => stored += usize::from(is_stored),
+                None => skipped += 1,
+            }
             if bytes >= STEP_BYTES && stored > 0 {
                 return Ok(true);
             }
         }
-        Ok(!merge.is_cancelled() && (marks.len() == STEP_ROWS || exceeds(STEP_ROWS)))
+        // A step of only rows that are set aside would be repeated without a pause.
+        let is_stuck = skipped == STEP_ROWS;
+        Ok(!merge.is_cancelled() && !is_stuck && (marks.len() == STEP_ROWS || exceeds(STEP_ROWS)))
     }
 
     /// Refills the backlog after a start, an overflow or a change of the function.
