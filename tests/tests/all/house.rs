@@ -47,7 +47,7 @@ pub(crate) struct Room {
     floor: u64,
     pure: bool,
     uses: BTreeSet<String>,
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
 }
 
 pub(crate) fn rooms() -> BTreeMap<String, Room> {
@@ -110,7 +110,7 @@ fn pure_crates_pull_in_no_driver() {
     assert!(wrong.is_empty(), "pure crates take time, randomness and I/O as arguments: {wrong:#?}");
 }
 
-fn sources(folder: &Path) -> Vec<(PathBuf, String)> {
+pub(crate) fn sources(folder: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     let Ok(entries) = std::fs::read_dir(folder) else { return found };
     for entry in entries {

@@ -68,6 +68,7 @@ mod secret_rotation;
 mod serial;
 mod serial_conversion;
 mod sessions;
+mod signatures;
 mod slow_clients;
 mod small_types;
 mod split;
