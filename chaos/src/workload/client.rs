@@ -10,6 +10,7 @@ use futures::future::{Either, select};
 use meridian_service::{
     CallContext, InSession, Outcome, Request, RequestError, Service, SessionOutcome,
 };
+use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, DcId, NodeId, RequestId, TableId};
 
 use super::answer::{Reader, Said, told_apart};
@@ -492,12 +493,21 @@ impl Client {
         };
         let reader = Reader { cluster: &self.all.cluster, tokens: Vec::new() };
         let said = reader.read(doing, answer);
-        self.all.record.end_atomic(doing.atomic_writes(), self.node, |key, dot| {
-            let (store, vnode) = (asked.store(), asked.store().vnode_of(&key.to_bytes()));
-            store.table(key.table).is_some_and(|it| store.clock(it.keyspace, vnode).contains(dot))
-        });
+        self.report_stored(asked.store(), attempt, doing, &said.answer);
         self.all.record.note(me, "returned", told_apart(&said.answer));
         self.all.record.tell(What::Returned { attempt, answer: said.answer.clone() });
         Some(said)
+    }
+
+    /// Reports the writes that the answering node has stored without a word on any link.
+    fn report_stored(&self, store: &Store, attempt: Attempt, doing: &Doing, answer: &Answer) {
+        let has = |key: Key, dot| {
+            let vnode = store.vnode_of(&key.to_bytes());
+            store.table(key.table).is_some_and(|it| store.clock(it.keyspace, vnode).contains(dot))
+        };
+        self.all.record.end_atomic(doing.atomic_writes(), self.node, has);
+        if let (1.., Doing::Write(wanted), Answer::Written(_)) = (attempt.number, doing, answer) {
+            self.all.record.end_repeat(wanted.write, self.node, has);
+        }
     }
 }

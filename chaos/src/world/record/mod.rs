@@ -62,6 +62,8 @@ struct Inner {
     retried: BTreeMap<Key, BTreeSet<WriteName>>,
     /// The typed writes of which no delta has been seen yet, by row.
     unseen: BTreeMap<Key, BTreeSet<WriteName>>,
+    /// The dots of each write to a plain key.
+    plain_dots: BTreeMap<WriteName, BTreeSet<(Key, Dot)>>,
 }
 
 /// What was seen of a write of an atomic batch under one of its dots.
@@ -186,6 +188,17 @@ impl Record {
         }
     }
 
+    /// Reports the dots of a repeated write that the answering node has stored. That node counts
+    /// itself, also if a cut link kept its acknowledgement of the first attempt off the wire.
+    pub(crate) fn end_repeat(
+        &self,
+        write: WriteName,
+        node: NodeId,
+        has: impl Fn(Key, Dot) -> bool,
+    ) {
+        self.inner.lock().saw_repeated(self.agenda.now(), write, node, has);
+    }
+
     /// Tells of a dot that was found in a store, unless it is known.
     pub(crate) fn found(&self, key: Key, entry: &Entry) {
         let write = entry.value.as_deref().and_then(WriteName::of_value);
@@ -214,6 +227,9 @@ impl Inner {
             if let Some(dots) = write.and_then(|write| self.atomic.get_mut(&write)) {
                 dots.insert((key, dot), Named::Told);
             }
+            if let Some(write) = write.filter(|_| key.row == KeyRow::Only) {
+                self.plain_dots.entry(write).or_default().insert((key, dot));
+            }
             if let Some(value) = entry.describes_fold() {
                 self.told.push(Observation { at, what: What::Folded { key, dots: [dot, value] } });
             }
@@ -221,6 +237,20 @@ impl Inner {
             let what = What::Minted { write, key, dot, stamp, context, cleared };
             self.told.push(Observation { at, what });
             for node in self.possible_holders.remove(&(key, dot)).unwrap_or_default() {
+                self.told.push(Observation { at, what: What::ReplicaAcked { node, key, dot } });
+            }
+        }
+    }
+
+    fn saw_repeated(
+        &mut self,
+        at: Micros,
+        write: WriteName,
+        node: NodeId,
+        has: impl Fn(Key, Dot) -> bool,
+    ) {
+        for &(key, dot) in self.plain_dots.get(&write).into_iter().flatten() {
+            if dot.actor.node != node && has(key, dot) {
                 self.told.push(Observation { at, what: What::ReplicaAcked { node, key, dot } });
             }
         }

@@ -7,7 +7,7 @@ use meridian_transport::Class;
 use meridian_types::{Epoch, Hlc, ReadClass};
 
 use super::*;
-use crate::history::testing::{EU, KEYSPACE, TYPED, VNODE, context, dot};
+use crate::history::testing::{EU, KEYSPACE, LWW, TYPED, VNODE, context, dot};
 
 const NUMBER: Key = Key { table: TYPED, number: 0, row: KeyRow::Element(0) };
 const WRITE: WriteName = WriteName(2);
@@ -179,4 +179,14 @@ fn a_receipt_without_the_write_proves_nothing() {
     wire.propose(ballot(2, 3, 2), None, &[]);
     wire.acknowledge(1);
     assert_eq!(wire.applied(), []);
+}
+
+#[test]
+fn a_node_that_repeats_a_write_holds_it_only_if_its_store_has_it() {
+    let (mut wire, first) = (Transcript::new(), dot(2, 1));
+    let entry = Entry { dot: first, stamp: Hlc(1), expires: None, value: None };
+    wire.record.mint(Micros::ZERO, LWW, Some(WRITE), &entry, Some(Context::default()));
+    wire.record.saw_repeated(Micros::ZERO, WRITE, NodeId(1), |_, _| false);
+    wire.record.saw_repeated(Micros::ZERO, WRITE, NodeId(3), |_, dot| dot == first);
+    assert_eq!(wire.applied(), [(first, BTreeSet::from([3]))]);
 }
