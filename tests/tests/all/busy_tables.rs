@@ -95,10 +95,13 @@ async fn every_replica_keeps_every_acknowledged_write() -> Result<()> {
             let members = run(node, "ONE", SETS, &["SMEMBERS", key]).await?;
             assert_eq!(members.len(), MEMBERS, "{key} on {}", node.name);
         }
+    }
+    // The command fails if a row differs, and while a restarted replica cannot be compared yet.
+    let verify = ["repair", "verify", "--dry-run", "--keyspace", "app"];
+    eventually("all replicas are equal", async || cluster.meridian(&verify).is_ok()).await?;
+    for node in &nodes {
         let restored = metric(node, r#"meridian_contradictions_total{outcome="mended"}"#);
         assert_eq!(restored, Some(0), "verification has repaired a loss on {}", node.name);
     }
-    let verified = cluster.meridian(&["repair", "verify", "--dry-run", "--keyspace", "app"])?;
-    assert_eq!(verified["differing"], serde_json::json!([]));
     Ok(())
 }

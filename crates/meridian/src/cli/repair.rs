@@ -25,7 +25,7 @@ enum RepairCommand {
     AcceptLoss(AcceptLossArgs),
     /// Compare replicas row by row, restore missing data and list inconsistent rows.
     ///
-    /// Exits with 1 if inconsistent rows remain.
+    /// Exits with 1 if inconsistent rows remain, and with 2 if a replica could not be compared.
     Verify(VerifyArgs),
 }
 

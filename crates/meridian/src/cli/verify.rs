@@ -1,12 +1,14 @@
 //! `repair verify`: what replicas store, compared now, and the rows on which they differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 
+use bytes::Bytes;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use meridian_crdt::typed::items::split_name;
 use meridian_service::{DifferingRow, Outcome, Request, Verified, Verify};
-use meridian_types::TableName;
+use meridian_types::{ConflictPolicy, RowName, TableName};
 use serde_json::{Map, Value, json};
 
 use super::cluster::{replica_json, stored};
@@ -40,16 +42,67 @@ struct Found {
     open: u64,
     differing: Vec<DifferingRow>,
     absent: BTreeMap<String, String>,
+    /// The tables whose row names hold more than the key.
+    typed: BTreeSet<String>,
+}
+
+/// A row, in the terms of the commands that write it.
+#[derive(Debug, PartialEq)]
+struct Address {
+    key: Bytes,
+    sort_key: Option<Bytes>,
+}
+
+impl Found {
+    fn address(&self, row: &DifferingRow) -> Address {
+        if !self.typed.contains(&row.table) {
+            return Address { key: row.key.clone(), sort_key: None };
+        }
+        if let Some((key, sort_key)) = split_name(&row.key) {
+            return Address { key, sort_key: Some(sort_key) };
+        }
+        let key = RowName::split(&row.key).map_or_else(|| row.key.clone(), |(key, _)| key);
+        Address { key, sort_key: None }
+    }
+
+    /// Fails if rows still differ, or if a replica was left out and so may hide a difference.
+    fn verdict(&self) -> Result<(), Failure> {
+        let left = self.left();
+        if left > 0 {
+            return Err(Failure::Partial(format!(
+                "{left} rows are still inconsistent; if a run without --dry-run does not repair \
+                 them, rewrite or delete their keys"
+            )));
+        }
+        if !self.absent.is_empty() {
+            let nodes = Vec::from_iter(self.absent.keys().map(String::as_str)).join(", ");
+            return Err(Failure::Undecided(format!(
+                "the verification is incomplete; run it again when these nodes answer: {nodes}"
+            )));
+        }
+        Ok(())
+    }
+
+    fn left(&self) -> usize {
+        self.differing.iter().filter(|row| !row.mended).count()
+    }
 }
 
 pub(super) async fn verify(args: VerifyArgs, output: Output) -> Result<(), Failure> {
     let session = args.connect.open().await?;
+    let listed = session.ask(Request::ListTables, |outcome| match outcome {
+        Outcome::Tables { keyspaces, tables } => Some((keyspaces, tables)),
+        _ => None,
+    });
+    let (all, tables) = listed.await?;
     let keyspaces = match (&args.table, &args.keyspace) {
         (Some(table), _) => vec![table.keyspace().to_owned()],
         (None, Some(keyspace)) => vec![keyspace.clone()],
-        (None, None) => all_keyspaces(&session).await?,
+        (None, None) => all.into_iter().map(|keyspace| keyspace.name).collect(),
     };
-    let mut found = Found::default();
+    let typed = tables.iter().filter(|table| table.options.policy == ConflictPolicy::Typed);
+    let typed = typed.map(|table| table.name.to_string()).collect();
+    let mut found = Found { typed, ..Found::default() };
     for keyspace in keyspaces {
         let wanted = Verify {
             keyspace,
@@ -61,14 +114,6 @@ pub(super) async fn verify(args: VerifyArgs, output: Output) -> Result<(), Failu
         verify_keyspace(&session, wanted, output, &mut found).await?;
     }
     report(&found, output)
-}
-
-async fn all_keyspaces(session: &Session) -> Result<Vec<String>, Failure> {
-    let keyspaces = session.ask(Request::ListTables, |outcome| match outcome {
-        Outcome::Tables { keyspaces, .. } => Some(keyspaces),
-        _ => None,
-    });
-    Ok(keyspaces.await?.into_iter().map(|keyspace| keyspace.name).collect())
 }
 
 async fn verify_keyspace(
@@ -111,38 +156,32 @@ fn progress(keyspace: &str, output: Output) -> ProgressBar {
     bar
 }
 
-/// Fails where rows still differ.
 fn report(found: &Found, output: Output) -> Result<(), Failure> {
-    let left = found.differing.iter().filter(|row| !row.mended).count();
     if output.json {
-        let differing: Vec<Value> = found.differing.iter().map(row_json).collect();
+        let differing: Vec<Value> =
+            found.differing.iter().map(|row| row_json(row, &found.address(row))).collect();
         output.line(json!({
             "rows": found.rows,
             "differing": differing,
-            "left": left,
+            "left": found.left(),
             "open": found.open,
             "absent": found.absent,
         }))?;
     } else {
         show_rows(found, output)?;
     }
-    match left {
-        0 => Ok(()),
-        n => Err(Failure::Partial(format!(
-            "{n} rows are still inconsistent; if a run without --dry-run does not repair them, \
-             rewrite or delete their keys"
-        ))),
-    }
+    found.verdict()
 }
 
 fn show_rows(found: &Found, output: Output) -> Result<(), Failure> {
     if !found.differing.is_empty() {
-        let mut rows = table(["table", "key", "status", "node", "stored"]);
+        let mut rows = table(["table", "key", "sort key", "status", "node", "stored"]);
         for row in &found.differing {
             let now = if row.mended { "repaired" } else { "inconsistent" };
+            let Address { key, sort_key } = found.address(row);
+            let (key, sort_key) = (show::text(&key), show::text(&sort_key.unwrap_or_default()));
             for replica in &row.replicas {
-                let key = show::text(&row.key);
-                rows.add_row([&row.table, &key, now, &replica.node, &stored(replica)]);
+                rows.add_row([&row.table, &key, &sort_key, now, &replica.node, &stored(replica)]);
             }
         }
         output.line(rows)?;
@@ -156,17 +195,55 @@ fn show_rows(found: &Found, output: Output) -> Result<(), Failure> {
     }
     let Found { rows, differing, .. } = found;
     output.line(match differing.len() {
+        0 if !found.absent.is_empty() => format!("{rows} rows compared on the other replicas"),
         0 => format!("{rows} rows compared; no inconsistencies found"),
         n => format!("{rows} rows compared; {n} were inconsistent"),
     })
 }
 
-fn row_json(row: &DifferingRow) -> Value {
+fn row_json(row: &DifferingRow, address: &Address) -> Value {
     let mut object = Map::new();
     object.insert("table".to_owned(), Value::from(row.table.as_str()));
-    show::put_bytes(&mut object, "key", &row.key);
+    show::put_bytes(&mut object, "key", &address.key);
+    if let Some(sort_key) = &address.sort_key {
+        show::put_bytes(&mut object, "sort_key", sort_key);
+    }
     object.insert("mended".to_owned(), Value::from(row.mended));
     let replicas: Vec<Value> = row.replicas.iter().map(replica_json).collect();
     object.insert("replicas".to_owned(), Value::from(replicas));
     Value::from(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::typed::items::row_name;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_that_was_left_out_fails_the_command() {
+        assert!(Found::default().verdict().is_ok());
+        let absent = BTreeMap::from([("us-3".to_owned(), "down".to_owned())]);
+        let failure = Found { absent, ..Found::default() }.verdict().unwrap_err();
+        assert_eq!(failure.exit_code(), 2);
+    }
+
+    #[test]
+    fn a_row_is_named_by_its_key_and_sort_key() {
+        let found = Found { typed: BTreeSet::from(["a.typed".to_owned()]), ..Found::default() };
+        let address = |table: &str, key| {
+            found.address(&DifferingRow {
+                table: table.into(),
+                key,
+                mended: false,
+                replicas: vec![],
+            })
+        };
+        let item = row_name(ConflictPolicy::Lww, b"t3", b"s3");
+        let expected = Address { key: "t3".into(), sort_key: Some("s3".into()) };
+        assert_eq!(address("a.typed", item.clone()), expected);
+        let head = RowName::join(b"set", b"");
+        assert_eq!(address("a.typed", head), Address { key: "set".into(), sort_key: None });
+        assert_eq!(address("a.plain", item.clone()), Address { key: item, sort_key: None });
+    }
 }
