@@ -1,5 +1,6 @@
 //! The command line as scripts see it: exit codes, and errors that say how to mend what is wrong.
 
+use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Output, Stdio};
 
 fn meridian(arguments: &[&str]) -> Output {
@@ -213,16 +214,29 @@ fn completions_and_the_server_obey_json() {
     let config = "cluster.secret = '0123456789abcdef'\n\
                   listen = { resp = 'off', rest = 'off', grpc = '127.0.0.1:0' }";
     std::fs::write(folder.path().join("node.toml"), config).unwrap();
-    let log = errors(&run_in(&folder, "server --json --stop-with-input --config node.toml"));
+    let mut command = command_in(&folder, "server --json --stop-with-input --config node.toml");
+    let mut server = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut stream = BufReader::new(server.stderr.take().unwrap());
+    // Input that ends during the start would stop the server without a log.
+    let mut log = String::new();
+    stream.read_line(&mut log).unwrap();
+    stream.read_line(&mut log).unwrap();
+    drop(server.stdin.take());
+    stream.read_to_string(&mut log).unwrap();
+    server.wait().unwrap();
     assert!(log.lines().count() > 1, "{log}");
     assert!(log.lines().all(|it| serde_json::from_str::<serde_json::Value>(it).is_ok()), "{log}");
 }
 
-/// Runs a command line in a directory that has no development cluster, so that it reaches no node.
-fn run_in(folder: &tempfile::TempDir, line: &str) -> Output {
+/// A command line in a directory that has no development cluster, so that it reaches no node.
+fn command_in(folder: &tempfile::TempDir, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_meridian"));
     command.args(line.split(' ')).current_dir(folder).env_clear().env("MERIDIAN_DEV", "none");
-    command.stdin(Stdio::null()).output().expect("the binary runs")
+    command
+}
+
+fn run_in(folder: &tempfile::TempDir, line: &str) -> Output {
+    command_in(folder, line).stdin(Stdio::null()).output().expect("the binary runs")
 }
 
 #[test]

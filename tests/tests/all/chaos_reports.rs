@@ -225,7 +225,7 @@ fn a_history_that_was_not_judged_is_inconclusive_in_every_output() {
 
 #[test]
 fn a_simulation_below_a_quorum_is_inconclusive_unless_the_scenario_expects_it() {
-    let scenario = "name = 'weak'\nabout = 'ONE'\nshape = 'three-node'\nvnodes = 4\nsim = '3s'\n\
+    let scenario = "name = 'weak'\nabout = 'ONE'\ntopology = 'three-node'\nvnodes = 4\nsim = '3s'\n\
         heal = '30s'\ntable = [{ name = 't' }]\n\
         [workload]\nclients = 2\nkeys = 1\npause = '60ms'\ndeadline = '1s'\n\
         mix = { get = 1, put = 1 }\nreads = { ONE = 1 }\n";

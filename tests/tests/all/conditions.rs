@@ -144,7 +144,8 @@ fn race_on_key(nodes: &[Node], table: &str, round: u32) -> bool {
     let key = |node: &Node| Key::new(node, table, &name, "LOCAL_QUORUM");
     let rest = |method: &str, header: &str| {
         race(nodes, &format!("{method} {table} {name} {header}"), |node| {
-            let (status, _, body) = key(node).ask(method, header, &node.name).unwrap();
+            let value = if method == "PUT" { node.name.as_str() } else { "" };
+            let (status, _, body) = key(node).ask(method, header, value).unwrap();
             let is_known = matches!(status, 204 | 412);
             assert!(is_known || body.contains(r#""effect":"unknown""#), "{status} {body}");
             is_known.then_some(status == 204)

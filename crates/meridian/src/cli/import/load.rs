@@ -397,7 +397,7 @@ impl Loader<'_> {
         expires: Option<Millis>,
     ) -> Result<Result<(), RequestError>, Failure> {
         match Box::pin(self.session.call(self.string_change(row, expires))).await {
-            // Before an upgrade ends, the serial levels take only puts.
+            // A level that refuses the command may still take a put.
             Err(Failure::Request(RequestError::Level { .. })) => {
                 Ok(Box::pin(self.batch(vec![row.item()])).await?.into_iter().collect())
             }
