@@ -218,6 +218,19 @@ fn the_last_write_wins_even_if_it_deletes_or_expires() {
 }
 
 #[test]
+fn a_range_delete_does_not_undo_the_delete_of_an_item() {
+    let partition = Partition::new("lww");
+    partition.write(1, (10..100).map(|key| put(key, "old")));
+    partition.split();
+    partition.write(FAR, [11, 90, 91].map(|key| put(key, "early")));
+    partition.write(1, [11, 90].map(|key| on(key, Action::Delete(true))));
+    partition.write(1, [delete_range(10, 99)]);
+    partition.heal();
+    partition.expect(&[(91, "early"), (99, "old")]);
+    partition.collect();
+}
+
+#[test]
 fn an_item_has_its_own_context_conditions_and_deadlines() {
     let partition = Partition::new("siblings");
     partition.write(1, [put(1, "a"), put(1, "b"), put(2, "c"), expiring(put(2, "brief"), 500)]);

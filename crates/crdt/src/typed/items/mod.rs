@@ -136,10 +136,14 @@ pub fn visible<'r>(
         .filter(move |it| !hidden.contains(it.dot) && last.is_none_or(|last| it.dot == last.dot))
 }
 
-/// The put or delete that wins on an LWW item, whether or not it has expired.
+/// The put or delete that wins on an LWW item, whether or not it has expired. A delete competes even
+/// if it is hidden, or a range tombstone would bring back the older values of other datacenters.
 pub(crate) fn last_write<'r>(row: &'r Row, hidden: &DotSet) -> Option<&'r Entry> {
     let competes = |it: &&Entry| {
-        it.value.is_some() && it.expires != Some(Renewal::EXPIRES) && !hidden.contains(it.dot)
+        let is_delete = it.expires == Some(TOMBSTONE_EXPIRY);
+        it.value.is_some()
+            && it.expires != Some(Renewal::EXPIRES)
+            && (is_delete || !hidden.contains(it.dot))
     };
     row.entries().iter().filter(competes).max_by_key(|it| it.rank())
 }
