@@ -157,8 +157,9 @@ impl Rebuilder {
                 .is_some_and(|pull| pull.full && pull.at.kind != VnodeKind::Fresh)
         };
         let empty = before.iter().filter(is_empty_there).filter(|_| self.cluster.is_near(peer));
-        let pulled = empty.map(|(vnode, _)| (*vnode, VnodeClock::default())).collect();
-        let copy = ReceiptCopy { peer, keyspace, pulled, class: Class::Background };
+        let pulled = BTreeMap::from_iter(empty.map(|(vnode, _)| (*vnode, VnodeClock::default())));
+        let is_repeat = self.rebuild_state.has_receipts_of(peer, keyspace, pulled.keys());
+        let copy = ReceiptCopy { peer, keyspace, pulled, class: Class::Background, is_repeat };
         self.anti_entropy.copy_receipts(copy).await.ok()?;
         let settle = move |this: &Arc<Self>| {
             let (mut unsettled, mut shown) = (BTreeSet::new(), BTreeMap::new());

@@ -139,6 +139,21 @@ impl RebuildState {
             && self.replica.is_joining(keyspace, vnode)
     }
 
+    /// Whether the rebuilds of these vnodes have pulled from a peer before. That brought the receipts
+    /// of the writes from before the loss, and this replica has its own for the later ones.
+    pub(super) fn has_receipts_of<'a>(
+        &self,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        mut vnodes: impl Iterator<Item = &'a VnodeId>,
+    ) -> bool {
+        // The previous owners of a moving vnode go on acknowledging writes.
+        vnodes.all(|&vnode| {
+            !self.replica.is_joining(keyspace, vnode)
+                && self.store.state(keyspace, vnode).pulled.contains_key(&peer)
+        })
+    }
+
     /// Finishes a pull: joins the peer's clock, and counts the pull towards a rebuild.
     pub(super) fn pull_ended(
         &self,

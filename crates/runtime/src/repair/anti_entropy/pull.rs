@@ -333,8 +333,9 @@ impl AntiEntropy {
             }
         }
         let Some((peer, keyspace, class)) = source else { return Ok(sessions) };
+        let is_repeat = self.rebuild_state.has_receipts_of(peer, keyspace, pulled.keys());
         // A failure drops the sessions, so none of them ends without its receipts.
-        self.copy_receipts(ReceiptCopy { peer, keyspace, pulled, class }).await?;
+        self.copy_receipts(ReceiptCopy { peer, keyspace, pulled, class, is_repeat }).await?;
         self.join_in_one_job(sessions).await
     }
 

@@ -28,13 +28,16 @@ pub(in crate::repair) struct ReceiptCopy {
     /// The vnodes, each with the peer's clock whose rows are stored here.
     pub(in crate::repair) pulled: BTreeMap<VnodeId, VnodeClock>,
     pub(in crate::repair) class: Class,
+    /// Whether an earlier copy has brought all that this replica needs of the peer. What the peer
+    /// has lost since then is not lost here.
+    pub(in crate::repair) is_repeat: bool,
 }
 
 impl AntiEntropy {
     /// Copies receipts page by page. The peer leaves out a page that this replica has already.
     pub(in crate::repair) async fn copy_receipts(
         self: &Arc<Self>,
-        ReceiptCopy { peer, keyspace, pulled, class }: ReceiptCopy,
+        ReceiptCopy { peer, keyspace, pulled, class, is_repeat }: ReceiptCopy,
     ) -> Result<(), PullError> {
         if pulled.is_empty() || broken(Mutation::LeaveReceiptsBehind) {
             return Ok(());
@@ -51,7 +54,9 @@ impl AntiEntropy {
             let ask = self.with_store(with_digest).await?;
             let PulledReceipts { receipts, next, lost_at } =
                 self.ask_receipts(peer, class, ask).await?;
-            self.note_loss(peer, lost_at).await?;
+            if !is_repeat {
+                self.note_loss(peer, lost_at).await?;
+            }
             if !receipts.is_empty() {
                 let pulled = Arc::clone(&pulled);
                 self.with_store(move |it| it.adopt_receipts(keyspace, &pulled, &receipts)).await?;
@@ -76,7 +81,8 @@ impl AntiEntropy {
             return Ok(());
         }
         let pulled = BTreeMap::from([(vnode, VnodeClock::default())]);
-        self.copy_receipts(ReceiptCopy { peer, keyspace, pulled, class: Class::Foreground }).await
+        let class = Class::Foreground;
+        self.copy_receipts(ReceiptCopy { peer, keyspace, pulled, class, is_repeat: false }).await
     }
 
     /// A replica vouches for the writes that its own datacenter has acknowledged, so what a distant
