@@ -152,8 +152,7 @@ pub(crate) async fn fail_over<'a, T, E: Into<Settled>, F: Future<Output = Result
                 Ok(reply) => return Ok(reply),
                 Err(failed) => failed.into(),
             };
-            // Any other refusal tells the client more.
-            if failed.error != RequestError::Stopping {
+            if tells_more(&failed.error, &last.error, node == env.id()) {
                 last = failed;
                 if !another_may_accept(&last.error, node == env.id()) {
                     break;
@@ -171,6 +170,18 @@ pub(crate) async fn fail_over<'a, T, E: Into<Settled>, F: Future<Output = Result
         retry.after(env, error, (is_transient, is_harmless)).await?;
         let latest = cluster.catalog().find_table(|it| it.id == table.def.id).cloned();
         table = latest.map_or(table, Cow::Owned);
+    }
+}
+
+/// Whether the client should get a candidate's refusal instead of an `earlier` one.
+fn tells_more(refusal: &RequestError, earlier: &RequestError, is_local: bool) -> bool {
+    match refusal {
+        RequestError::Stopping => false,
+        // A peer that has just restarted counts too few live replicas.
+        RequestError::Unavailable { rebuilding, .. } if !is_local && rebuilding.is_empty() => {
+            *earlier == RequestError::Stopping
+        }
+        _ => true,
     }
 }
 
@@ -192,5 +203,21 @@ pub(crate) fn another_may_accept(error: &RequestError, is_local: bool) -> bool {
         | RequestError::Storage { .. }
         | RequestError::SessionBehind { .. } => error.effect() == Effect::NotApplied,
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peers_count_of_live_replicas_does_not_replace_an_earlier_refusal() {
+        let level = ConsistencyLevel::Quorum;
+        let timeout = RequestError::Timeout { level, acks: Vec::new(), write: false };
+        let few = RequestError::Unavailable { level, missing: Vec::new(), rebuilding: Vec::new() };
+        assert!(!tells_more(&few, &timeout, false));
+        assert!(tells_more(&few, &timeout, true));
+        assert!(tells_more(&few, &RequestError::Stopping, false));
+        assert!(tells_more(&timeout, &few, false));
     }
 }
