@@ -267,8 +267,8 @@ impl Subsystems {
         let topology_changes = build!(TopologyChanges { env cluster rpc layout_chain });
         let replication = build!(ReplicationFactors { env store health cluster rpc anti_entropy
             layout_chain });
-        let migration = build!(VnodeMigration { env store batchlog health cluster rpc load replica
-            hints rebuild_state anti_entropy reconfiguration layout_chain topology_changes
+        let migration = build!(VnodeMigration { env store batchlog pending health cluster rpc load
+            replica hints rebuild_state anti_entropy reconfiguration layout_chain topology_changes
             replication; reported });
         let applier = build!(ChangeApplier { env store cluster rpc hints rebuild_state
             reconfiguration merger migration });

@@ -6,8 +6,9 @@ use meridian_runtime::OwnersChange;
 use meridian_service::{
     AcceptLoss, ChangeLayout, CreateKeyspace, CreateTable, LayoutEdit, LayoutStep, LayoutView,
 };
+use meridian_store::{Reserved, Reserving};
 use meridian_topology::plan::{Edit, Knowledge};
-use meridian_types::{VnodeId, WriteId};
+use meridian_types::{KeptAs, RowKey, VnodeId, WriteId};
 
 use super::*;
 
@@ -96,6 +97,39 @@ fn a_node_leaves_with_everything_it_had_and_comes_back() {
     assert!(cluster.vnodes_with_data(4) > 0);
     for (key, node) in keys().zip((1..=4).cycle()) {
         assert!(cluster.get(node, &key, quorum).contains(&"after".to_owned()), "{key}");
+    }
+}
+
+/// A gap in the owners' clocks would stop the collection of LWW tombstones for good.
+#[test]
+fn a_node_that_leaves_hands_over_its_unused_dots() {
+    let cluster = Cluster::of(4);
+    cluster.world.pass(5_000);
+    keys().for_each(|key| cluster.put(1, &key, "value", ConsistencyLevel::LocalQuorum));
+    let store = cluster.nodes[&NodeId(4)].store();
+    let table = store.catalog().tables().next().unwrap().clone();
+    let is_here =
+        |key: &String| !store.clock(table.keyspace, store.vnode_of(key.as_bytes())).is_empty();
+    let key = Bytes::from(keys().find(is_here).unwrap());
+    let (keyspace, vnode) = (table.keyspace, store.vnode_of(&key));
+    let asked = Reserving {
+        row: &RowKey { keyspace, table: table.id, vnode, key },
+        write_id: WriteId::from_bytes([7; 16]),
+        keeper: NodeId(1),
+        kept_as: KeptAs::Intent(99),
+        holders: Vec::new(),
+        over_what_is_here: false,
+        must_win: false,
+    };
+    let Ok(Reserved::Dot { dot, .. }) = store.reserve(asked, cluster.world.wall()) else {
+        panic!("no dot")
+    };
+    cluster.leave(1, NodeId(4));
+    cluster.settle(1);
+    cluster.world.pass(60_000);
+    assert_eq!(cluster.vnodes_with_data(4), 0);
+    for owner in (1..=3).map(NodeId) {
+        assert!(cluster.nodes[&owner].store().clock(keyspace, vnode).contains(dot), "{owner}");
     }
 }
 

@@ -13,6 +13,7 @@
 //! that no two writes get one dot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use meridian_types::{KeptAs, KeyspaceId, Millis, NodeId, TableId, Token, VnodeId};
@@ -154,23 +155,22 @@ impl Reservations {
         }
     }
 
-    /// Dots that were reserved `age_ms` ago or longer, behind `after` in the order of their places;
-    /// from now on they are not given out again.
+    /// The first dots at some places that were reserved `age_ms` ago or longer. They are not given
+    /// out again.
     pub(crate) fn ask(
         &self,
-        after: Option<Place>,
+        within: impl RangeBounds<Place> + Clone,
         limit: usize,
         age_ms: u64,
         now: Millis,
     ) -> Vec<(Place, Reservation)> {
-        use std::ops::Bound::{Excluded, Unbounded};
         if self.is_empty() {
             return Vec::new();
         }
         let is_old = |reserved: &Reservation| now.since(reserved.since) >= age_ms;
         let mut places = Vec::new();
         for book in self.books.iter().map(Mutex::lock) {
-            let later = book.dots.range((after.map_or(Unbounded, Excluded), Unbounded));
+            let later = book.dots.range(within.clone());
             places.extend(later.filter(|it| is_old(it.1)).take(limit).map(|it| *it.0));
         }
         places.sort_unstable();

@@ -1,5 +1,7 @@
 //! Reserves dots for writes that are logged before they are stored, and releases unused ones.
 
+use std::ops::Bound;
+
 use meridian_crdt::{Context, Delta, Dot};
 use meridian_lsm::Commit;
 use meridian_types::{Hlc, KeptAs, KeyspaceId, Millis, NodeId, RowKey, Token, VnodeId, WriteId};
@@ -9,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::mint::Minter;
 use crate::mint::future_timestamps::top_stamp;
-use crate::mint::reservations::{Kept, MAX_RESERVED, Reservation};
+use crate::mint::reservations::{Kept, MAX_RESERVED, Place, Reservation};
 use crate::node::LocalNode;
 use crate::tables::Tables;
 use crate::vnode::retired::RetiredActors;
@@ -161,7 +163,21 @@ impl DotReserver<'_> {
         now: Millis,
     ) -> Vec<ReservedDot> {
         let after = after.map(|last| (last.keyspace, last.vnode, last.dot.counter));
-        let asked = self.minter.reservations().ask(after, limit, age_ms, now);
+        let within = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.unused(self.minter.reservations().ask(within, limit, age_ms, now))
+    }
+
+    pub(crate) fn unused_reservations_in(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        limit: usize,
+    ) -> Vec<ReservedDot> {
+        let within = (keyspace, vnode, 0)..=(keyspace, vnode, u64::MAX);
+        self.unused(self.minter.reservations().ask(within, limit, 0, Millis(0)))
+    }
+
+    fn unused(&self, asked: Vec<(Place, Reservation)>) -> Vec<ReservedDot> {
         let unused = asked.into_iter().filter_map(|(place, reservation)| {
             let (keyspace, vnode, counter) = place;
             let Reservation { kept, holders, since: _ } = reservation;

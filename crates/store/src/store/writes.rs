@@ -213,6 +213,17 @@ impl Store {
         self.reserver().unused_reservations(after, limit, age_ms, now)
     }
 
+    /// As [`Self::unused_reservations`], for the dots of any age in one vnode.
+    #[must_use]
+    pub fn unused_reservations_in(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        limit: usize,
+    ) -> Vec<ReservedDot> {
+        self.reserver().unused_reservations_in(keyspace, vnode, limit)
+    }
+
     /// Adds a reserved dot to the clock, because no delta will ever use it. A dot of another
     /// incarnation is ignored.
     ///

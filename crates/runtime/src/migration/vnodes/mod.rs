@@ -25,13 +25,14 @@ use crate::net::{Caller, Rpc, encode};
 use crate::paxos::{LayoutChain, Reconfiguration};
 use crate::repair::{AntiEntropy, RebuildState};
 use crate::replica::Replica;
-use crate::write::Batchlog;
+use crate::write::{Batchlog, PendingWrites};
 
 /// Performs this node's part in vnode migrations.
 pub(crate) struct VnodeMigration {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
     pub(crate) batchlog: Arc<Batchlog>,
+    pub(crate) pending: Arc<PendingWrites>,
     pub(crate) health: Arc<Health>,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Arc<Rpc>,

@@ -282,6 +282,7 @@ impl Groups {
         }
         for ((to, keyspace), vnodes) in offers {
             migration.spawn(move |this| async move {
+                this.pending.settle_before_leaving(keyspace, &vnodes).await;
                 let done = match to == this.env.id() {
                     true => this.offer_elsewhere(keyspace, &vnodes).await,
                     false => this.offer(keyspace, vnodes.clone(), to).await,

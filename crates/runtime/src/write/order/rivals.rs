@@ -119,9 +119,18 @@ pub(super) async fn is_held_elsewhere(
     call: &CallContext,
     dot: VnodeDot,
 ) -> Option<bool> {
-    let others = cluster.reachable_others((dot.keyspace, dot.vnode))?;
+    is_held_by(cluster.reachable_others((dot.keyspace, dot.vnode))?, rpc, call, dot).await
+}
+
+/// Whether one of some nodes has a dot; `None` unless all answer.
+pub(super) async fn is_held_by(
+    nodes: Vec<NodeId>,
+    rpc: &Arc<Rpc>,
+    call: &CallContext,
+    dot: VnodeDot,
+) -> Option<bool> {
     let ask = |node| rpc.ask_replica(call, node, ReplicaRequest::Holds(vec![dot]));
-    let replies = join_all(others.into_iter().map(ask)).await;
+    let replies = join_all(nodes.into_iter().map(ask)).await;
     replies.into_iter().try_fold(false, |found, (_, reply)| match reply {
         Some(ReplicaReply::Held(held)) => Some(found || held == [true]),
         _ => None,

@@ -8,6 +8,7 @@
 
 mod queued;
 mod serve;
+mod unused;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +25,7 @@ use meridian_coordinator::message::{
 };
 use meridian_crdt::typed::{Subkey, detach_increment};
 use meridian_crdt::{Delta, Entry, fingerprint};
-use meridian_store::{ReservedDot, Store};
+use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::{BatchId, ConflictPolicy, ConsistencyLevel, KeptAs, NodeId, RowName};
 
@@ -34,7 +35,7 @@ use super::batchlog::Batchlog;
 use super::intents::IntentCalls;
 use super::rivals::{self, Search};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Spawner, spawner};
+use crate::env::{Env, Health, spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{Rpc, RpcError};
@@ -51,16 +52,6 @@ const SENDS_AT_ONCE: usize = 64;
 
 /// Dots that one message asks about.
 const DOTS_AT_ONCE: usize = 1_024;
-
-/// The age at which a reserved dot's holder is asked whether it still needs the dot. It is longer
-/// than a live holder takes, and short compared with the cost of a gap in a clock.
-const ASK_AFTER_MS: u64 = 30_000;
-
-/// How often holders are asked.
-const ASK_EVERY_MS: u64 = 10_000;
-
-/// The number of reserved dots that are queried at once.
-const ASKED_AT_ONCE: usize = 64;
 
 /// The result of delivering a pending write.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -385,51 +376,6 @@ impl PendingWrites {
             }
         }
         holders
-    }
-
-    /// Asks the holders about dots that this replica reserved and has not received, for the node's
-    /// lifetime.
-    pub(crate) async fn release_unused_reservations(self: Arc<Self>) {
-        loop {
-            self.env.pause(ASK_EVERY_MS).await;
-            let mut after: Option<ReservedDot> = None;
-            loop {
-                let (from, now) = (after.as_ref(), self.env.wall());
-                let page = self.store.unused_reservations(from, ASKED_AT_ONCE, ASK_AFTER_MS, now);
-                let Some(last) = page.last() else { break };
-                after = Some(last.clone());
-                join_all(page.into_iter().map(|reserved| self.settle_reservation(reserved))).await;
-            }
-        }
-    }
-
-    /// Counts an unneeded dot as seen. The node that requested it is asked first: once it has
-    /// released the dot, no other node can get it.
-    async fn settle_reservation(self: &Arc<Self>, reserved: ReservedDot) {
-        let ReservedDot { keyspace, vnode, dot, keeper, kept_as, .. } = reserved;
-        // A part that needs no batchlog may be committed for as long as it is held.
-        if self.votes.awaits((keyspace, vnode), |dots| dots.contains(dot)) {
-            return;
-        }
-        let dot = VnodeDot { keyspace, vnode, dot };
-        let nodes = [keeper].into_iter().chain(reserved.holders.iter().copied());
-        let (dead, living): (Vec<_>, Vec<_>) = nodes.partition(|it| self.cluster.is_dead(*it));
-        for node in living {
-            let question = ReplicaRequest::StillNeeded { kept_as, dot };
-            let answer = self.ask_about_pending(node, Class::Background, question).await;
-            if !matches!(answer, Ok(ReplicaReply::Needed(false))) {
-                return;
-            }
-        }
-        // A dead node may have delivered the write to another replica.
-        let (cluster, call) = (&self.cluster, self.env.new_call());
-        if !dead.is_empty()
-            && rivals::is_held_elsewhere(cluster, &self.rpc, &call, dot).await != Some(false)
-        {
-            return;
-        }
-        let given_up = self.off_thread(move |this| this.store.give_up_reserved(&reserved)).await;
-        self.health.check_job(given_up);
     }
 }
 
