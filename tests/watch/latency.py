@@ -78,7 +78,8 @@ def main() -> None:
     parser.add_argument("--writes", type=int, default=1000)
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        start = [args.binary, "dev", "--topology", args.topology, "--ports", "auto", "--data", folder]
+        options = ["--topology", args.topology, "--ports", "auto", "--data", folder]
+        start = [args.binary, "dev", *options]
         with subprocess.Popen(
             start, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
         ) as cluster:
