@@ -251,7 +251,8 @@ impl Generations {
         self.wait(limit, || ring.linked().into_iter().all(|peer| self.cluster.is_alive(peer)))
             .await;
         ring.resume();
-        self.wait(limit, || self.cluster.is_informed()).await;
+        // A peer splits under a new incarnation, which fails the requests that wait for it.
+        self.wait(limit, || self.cluster.is_informed() && ring.have_peers_followed()).await;
     }
 
     /// Runs a step that can be repeated, until the disk has room for it.

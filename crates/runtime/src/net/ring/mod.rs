@@ -144,6 +144,13 @@ impl RingLinks {
         linked.all(|peer| peer.notice.is_some_and(|notice| notice.drained >= splits))
     }
 
+    /// Whether every peer that has drained for this node's ring has reached it too.
+    pub(crate) fn have_peers_followed(&self) -> bool {
+        let state = self.state.lock();
+        let mut notices = state.peers.values().filter_map(|peer| peer.notice);
+        notices.all(|it| it.drained < state.own.splits || it.splits >= state.own.splits)
+    }
+
     /// Whether a peer is known to be on a later ring.
     pub(crate) fn is_behind(&self) -> bool {
         let state = self.state.lock();
