@@ -395,3 +395,32 @@ fn a_disk_that_refuses_a_blob_file_is_tried_again() {
         }
     }
 }
+
+struct ReplacesWithTheSame;
+
+impl CompactionFilter for ReplacesWithTheSame {
+    fn begin(&self, _now_ms: u64) -> Box<dyn FilterPass + '_> {
+        Box::new(Self)
+    }
+}
+
+impl FilterPass for ReplacesWithTheSame {
+    fn decide(&mut self, _key: &[u8], value: &[u8], _bottom: bool) -> FilterDecision {
+        FilterDecision::Replace(value.to_vec())
+    }
+}
+
+#[test]
+fn a_filter_that_changes_nothing_makes_no_garbage() {
+    let disk: Arc<dyn Fs> = Arc::new(MemFs::new());
+    let compaction_filter = Some(Arc::new(ReplacesWithTheSame) as _);
+    let config = TreeConfig { compaction_filter, ..config(Some(BLOBS)) };
+    let (db, tree) = open_at(&disk, DIR, config).unwrap();
+    put(&db, &tree, 0..10, 0);
+    db.flush().unwrap();
+    let before = files(&disk, "blob");
+    assert!(!before.is_empty());
+    db.compact("t").unwrap();
+    idle(&db);
+    assert_eq!(files(&disk, "blob"), before);
+}
