@@ -14,6 +14,7 @@ use meridian_lsm::{
 use meridian_vfs::{Fault, FaultFs, FaultRule, Fs, MemFs, Op, read_all};
 
 use crate::common::{DIR, small, small_options, strategies};
+use crate::history::Rewrite;
 
 const BLOBS: Blobs = Blobs { threshold: 100, garbage_percent: 50, oldest_percent: 100 };
 
@@ -396,24 +397,10 @@ fn a_disk_that_refuses_a_blob_file_is_tried_again() {
     }
 }
 
-struct ReplacesWithTheSame;
-
-impl CompactionFilter for ReplacesWithTheSame {
-    fn begin(&self, _now_ms: u64) -> Box<dyn FilterPass + '_> {
-        Box::new(Self)
-    }
-}
-
-impl FilterPass for ReplacesWithTheSame {
-    fn decide(&mut self, _key: &[u8], value: &[u8], _bottom: bool) -> FilterDecision {
-        FilterDecision::Replace(value.to_vec())
-    }
-}
-
 #[test]
 fn a_filter_that_changes_nothing_makes_no_garbage() {
     let disk: Arc<dyn Fs> = Arc::new(MemFs::new());
-    let compaction_filter = Some(Arc::new(ReplacesWithTheSame) as _);
+    let compaction_filter = Some(Arc::new(Rewrite) as _);
     let config = TreeConfig { compaction_filter, ..config(Some(BLOBS)) };
     let (db, tree) = open_at(&disk, DIR, config).unwrap();
     put(&db, &tree, 0..10, 0);

@@ -17,7 +17,7 @@ use crate::common::{Append, DIR, config};
 use crate::random::{Coverage, Random};
 
 /// Replaces each value by itself.
-struct Rewrite;
+pub struct Rewrite;
 
 impl CompactionFilter for Rewrite {
     fn begin(&self, _now_ms: u64) -> Box<dyn FilterPass + '_> {
