@@ -116,7 +116,7 @@ caught! {
         ForgetWriteIds by Numbers within 30, first 4;
     }
     aimed clears {
-        ClearBase by Members within 30, first 4;
+        ClearBase by Members within 30, first 3;
     }
     aimed collection {
         DueIndexSkipsDeadlines by Liveness within 3, first 1;
@@ -132,7 +132,7 @@ caught! {
         IgnoreRetryFence by Visibility within 10, first 1;
     }
     aimed folds {
-        FoldForgets by Sessions within 10, first 1;
+        FoldForgets by Sessions within 10, first 2;
     }
     aimed full {
         HandoffNeverResumes by Liveness within 20, first 2;
@@ -143,10 +143,10 @@ caught! {
         TrustShortMemory by Counters within 5, first 1;
     }
     aimed gaps {
-        CompleteOverGaps by Completeness within 20, first 6;
+        CompleteOverGaps by Completeness within 20, first 5;
     }
     aimed minority {
-        CompleteFromOneReplica by Completeness within 15, first 2;
+        CompleteFromOneReplica by Completeness within 15, first 1;
     }
     aimed halves {
         AckBatchBeforeLog by Batches within 5, first 1;
@@ -163,7 +163,7 @@ caught! {
         ReplayMintsAnew by Counters within 100, first 18;
     }
     aimed isolated {
-        IntentWithoutContext by Siblings within 5, first 1;
+        IntentWithoutContext by Siblings within 5, first 3;
     }
     aimed lives {
         KeepEndedLives by Lives within 2, first 1;
@@ -175,7 +175,7 @@ caught! {
     }
     aimed lost {
         RemoveBeforeDelivered by Hints within 5, first 1;
-        ReplyBeforeRepair by Monotonic within 40, first 4;
+        ReplyBeforeRepair by Monotonic within 40, first 1;
     }
     aimed older {
         PullOverForgotten by Convergence within 10, first 1;
@@ -184,8 +184,8 @@ caught! {
         ApplyDespiteRowContext by Convergence within 10, first 1;
         ApplyDespiteRowContext by Deletes within 15, first 2;
         ForgetRowContext by Convergence within 10, first 1;
-        RepairWithoutContext by Convergence within 10, first 1;
-        RepairWithoutContext by Deletes within 15, first 1;
+        RepairWithoutContext by Convergence within 10, first 2;
+        RepairWithoutContext by Deletes within 15, first 2;
         StripToHighest by Convergence within 15, first 1;
         TokenWithoutRowContext by Regular within 30, first 3;
     }
@@ -193,7 +193,7 @@ caught! {
         IgnoreOpenAttempt by Counters within 10, first 1;
     }
     aimed owners {
-        AcceptStaleEpoch by Regular within 20, first 3;
+        AcceptStaleEpoch by Regular within 20, first 1;
     }
     aimed pages {
         JoinClockOfHalfPull by Convergence within 10, first 1;
@@ -232,14 +232,14 @@ caught! {
         SkipFaults by Vacuous within 1, first 1;
     }
     aimed transfers {
-        CommitPartsUnlogged by Atomicity within 20, first 2;
+        CommitPartsUnlogged by Atomicity within 20, first 1;
         IgnoreSlotHolds by Order within 5, first 2;
     }
     aimed types {
         DeleteWithoutCounts by Numbers within 10, first 1;
         EmptyAfterClear by Counts within 10, first 1;
         ShowSiblings by Merges within 5, first 1;
-        SkipKnownMember by Members within 50, first 9;
+        SkipKnownMember by Members within 50, first 8;
     }
     aimed votes {
         SledOnly by Registers within 15, first 6;
