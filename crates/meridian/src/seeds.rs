@@ -6,10 +6,19 @@ use meridian_runtime::{Bootstrap, DiscoveryClient, DiscoverySettings};
 use meridian_tls::NodeTls;
 
 /// Finds the node's peers and, unless they are configured, its ID and the topology.
-pub(crate) async fn bootstrap(options: &mut Options, tls: Option<NodeTls>) -> Result<Bootstrap> {
+pub(crate) async fn bootstrap(
+    options: &mut Options,
+    tls: Option<NodeTls>,
+    is_development: bool,
+) -> Result<Bootstrap> {
     let client = DiscoveryClient::new(options.cluster.secret.expose().as_bytes(), tls);
     let accepted = options.cluster.accepted_secret.as_ref().map(|it| it.expose().as_bytes());
-    let found = Bootstrap::find(settings(options), client.accepting(accepted)).await?;
+    let mut settings = settings(options);
+    // `meridian dev` has no command that adds a node, and its clusters must start at once.
+    let may_have_grown = options.cluster.shape.topology().nodes().len() == 1 && !is_development;
+    settings.sole_founder =
+        options.links.listen.filter(|_| may_have_grown && options.node.newcomer.is_none());
+    let found = Bootstrap::find(settings, client.accepting(accepted)).await?;
     options
         .enroll(found.id(), found.cluster(), found.topology())
         .context("the cluster's topology is invalid")?;

@@ -80,7 +80,7 @@ async fn serve(
     settings.tls = tls.clone();
     settings.l2 = options.l2.clone();
     tokio::select! {
-        found = crate::seeds::bootstrap(&mut options, tls.clone()) => settings.bootstrap = Some(found?),
+        found = crate::seeds::bootstrap(&mut options, tls.clone(), dev.is_some()) => settings.bootstrap = Some(found?),
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     }

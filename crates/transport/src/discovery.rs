@@ -28,7 +28,7 @@ use crate::{NodeProfile, Tcp, connect_peer};
 pub(crate) const PATH: &str = "/meridian.v1.Discovery/Exchange";
 
 /// A request describes one node.
-const MAX_REQUEST_BYTES: usize = 16 << 10;
+pub(crate) const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 /// A response describes all nodes, and may contain the topology file.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -59,8 +59,8 @@ pub enum DiscoveryError {
 /// Sends discovery requests over TCP. It works before the node's links exist.
 #[derive(Clone, Debug)]
 pub struct DiscoveryClient {
-    profile: NodeProfile,
-    tls: Option<NodeTls>,
+    pub(crate) profile: NodeProfile,
+    pub(crate) tls: Option<NodeTls>,
 }
 
 impl DiscoveryClient {
@@ -150,15 +150,25 @@ impl discovery_server::Discovery for Responder {
         let unsupported = || Status::unimplemented("this node does not use discovery");
         let profile = self.0.profile.as_deref().ok_or_else(unsupported)?;
         let envelope = request.get_ref();
-        let asked: DiscoveryRequest = open(profile, NO_CODE, envelope)
-            .ok_or_else(|| Status::unauthenticated("cluster.secret is not the same"))?;
-        let name = asked.sender.as_ref().map_or("", |sender| &sender.name);
         let caller = request.extensions().get::<Caller>();
         let caller = caller.ok_or_else(|| Status::internal("the caller is unknown"))?;
-        caller.check(Some(name)).map_err(Status::permission_denied)?;
+        let asked = authenticate(profile, caller, envelope)?;
         let response = self.0.inbound.discover(asked).ok_or_else(unsupported)?;
         Ok(Response::new(seal(profile, &envelope.code, &response)))
     }
+}
+
+/// Opens a request whose secret and certificate are right.
+pub(crate) fn authenticate(
+    profile: &NodeProfile,
+    caller: &Caller,
+    envelope: &DiscoveryEnvelope,
+) -> Result<DiscoveryRequest, Status> {
+    let asked: DiscoveryRequest = open(profile, NO_CODE, envelope)
+        .ok_or_else(|| Status::unauthenticated("cluster.secret is not the same"))?;
+    let name = asked.sender.as_ref().map_or("", |sender| &sender.name);
+    caller.check(Some(name)).map_err(Status::permission_denied)?;
+    Ok(asked)
 }
 
 fn code_of(key: &[u8; blake3::KEY_LEN], earlier: &[u8], body: &[u8]) -> blake3::Hash {

@@ -46,6 +46,7 @@ mod incumbent;
 mod links;
 mod options;
 mod outage;
+mod overhear;
 mod peer;
 mod plain;
 mod profile;

@@ -137,3 +137,36 @@ async fn a_secure_cluster_forms_grows_and_follows_a_move() -> Result<()> {
     shows(2, "nodes", &moved).await?;
     shows(3, "status", "3 of 3 nodes alive").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_founder_rebuilds_after_it_has_lost_its_disk() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (folder, [first, second]) = (folder.path(), [host(21), host(22)]);
+    meridian(
+        folder,
+        &format!("init out --topology one-node --data-dir data --host local-1={first}"),
+    )?;
+    let add = "init out --add local-2 --datacenter local --rack a --host local-2=";
+    meridian(folder, &format!("{add}{second}"))?;
+    let run = |line: &str| {
+        let credentials = "--tls-ca out/ca.crt --password-file out/client.password --timeout 1m";
+        meridian(folder, &format!("{line} --address {first}:9001 {credentials}"))
+    };
+    let shows = async |line: &str, expected: &str| {
+        let is_shown = async || run(line).is_ok_and(|text| text.contains(expected));
+        eventually(expected, is_shown).await.with_context(|| format!("{:?}", run(line)))
+    };
+    let founder = start(folder, "local-1", &[])?;
+    let _newcomer = start(folder, "local-2", &[])?;
+    shows("nodes", "waiting").await?;
+    run("table create app.notes")?;
+    run("put app.notes ann hello")?;
+    run("layout join local-2 --commit --wait")?;
+
+    drop(founder);
+    fs::remove_dir_all(folder.join("out/local-1/data"))?;
+    let founder = start(folder, "local-1", &[])?;
+    shows("status", "nodes alive").await.with_context(|| founder.log())?;
+    ensure!(run("status")?.contains("of 2 nodes"), "it began a new cluster: {}", founder.log());
+    shows("get app.notes ann --consistency one", "hello").await
+}

@@ -1,6 +1,7 @@
 //! What a node learns about its cluster before it opens its store.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ use crate::cluster::{AddressBook, is_well_formed};
 
 /// The pause before a seed is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// How long a sole founder listens for members. They call a missing peer about every second.
+const LISTEN_FOR: Duration = Duration::from_secs(3);
 
 /// What a node's configuration says about itself and its seeds. Addresses are `host:port`.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +42,8 @@ pub struct DiscoverySettings {
     pub seeds: Vec<String>,
     /// How long to wait for an ID.
     pub seed_timeout: Duration,
+    /// The internode listener of the only node of a topology file, if others may have joined it.
+    pub sole_founder: Option<SocketAddr>,
     /// The internode address to advertise.
     pub internode: Option<String>,
     /// Whether the operator chose that address, so that it overrides the one in the layout.
@@ -76,6 +82,15 @@ pub enum SeedError {
          new cluster"
     )]
     NoOtherSeed,
+    /// A node of the cluster is running, but this one cannot ask it for the members.
+    #[error(
+        "{name} already belongs to this cluster, but does not answer at the address that it \
+         advertises; add a running member to cluster.seeds"
+    )]
+    SilentMember {
+        /// The name of that node.
+        name: String,
+    },
     /// The data directory belongs to another node.
     #[error(
         "the data directory {} belongs to node {name} in datacenter {datacenter}; correct node.name \
@@ -116,7 +131,10 @@ impl Bootstrap {
         let (id, cluster, topology) = match (file::read(&settings.data_dir), settings.id) {
             (Some(stored), _) => this.restore(stored, &settings)?,
             (None, Some(id)) => {
-                this.known = this.introduce().await?;
+                this.known = this.introduce(&this.seeds).await?;
+                if let Some(address) = settings.sole_founder.filter(|_| this.known.is_empty()) {
+                    this.known = this.await_members(address).await?;
+                }
                 (id.0, String::new(), String::new())
             }
             (None, None) => {
@@ -215,11 +233,10 @@ impl Bootstrap {
 
     /// Asks each seed once for the members. As with handshakes, it takes most of the seeds to stop
     /// this node, because a refusal does not say which side is misconfigured.
-    async fn introduce(&self) -> Result<Vec<Member>, SeedError> {
+    async fn introduce(&self, seeds: &[String]) -> Result<Vec<Member>, SeedError> {
         let request = &self.request(false);
         let ask = |seed| async move { (seed, self.client.ask(seed, request).await) };
-        let mut asked: FuturesUnordered<_> =
-            self.seeds.iter().map(String::as_str).map(ask).collect();
+        let mut asked: FuturesUnordered<_> = seeds.iter().map(String::as_str).map(ask).collect();
         let (mut refusals, mut contacted) = (Vec::new(), 0);
         while let Some((seed, answers)) = asked.next().await {
             for answer in answers {
@@ -236,6 +253,39 @@ impl Bootstrap {
             Some((seed, why)) if is_most => Err(SeedError::Refused { seed, why }),
             _ => Ok(Vec::new()),
         }
+    }
+
+    /// Tells a lost disk from a new cluster. The configuration of a sole founder names none of the
+    /// nodes that joined it later, but those keep calling it. Returns their records, or none.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "runs on real sockets, before the node has a host"
+    )]
+    async fn await_members(&self, address: SocketAddr) -> Result<Vec<Member>, SeedError> {
+        tracing::info!("the data directory is empty; listening for members of an existing cluster");
+        let mut silent = None;
+        let listen = async {
+            // The links report an address that cannot be bound.
+            while let Ok(DiscoveryRequest { cluster, sender, enroll }) =
+                self.client.overhear(address).await
+            {
+                let Some(Member { name, internode, .. }) =
+                    sender.filter(|it| is_well_formed(it) && !enroll && cluster == self.cluster)
+                else {
+                    continue;
+                };
+                silent = Some(name);
+                let members = self.introduce(&[internode]).await?;
+                silent.take_if(|_| !members.is_empty());
+                // A node that only waits to join knows of no other.
+                if members.iter().any(|member| member.joined) {
+                    return Ok(members);
+                }
+            }
+            Ok(Vec::new())
+        };
+        let members = timeout(LISTEN_FOR, listen).await.unwrap_or(Ok(Vec::new()))?;
+        silent.map_or(Ok(members), |name| Err(SeedError::SilentMember { name }))
     }
 
     /// Asks the seeds for an ID until one grants it or refuses for good.
