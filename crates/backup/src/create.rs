@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::stream::{self, StreamExt};
-use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
+use meridian_service::ModuleState;
 use meridian_types::{KeyspaceDef, TableDef, TableName, TableSettings};
 use meridian_wire::operations::{
     ExportModuleRequest, ExportUsersRequest, GetTableSettingsRequest, PrepareExportRequest,
@@ -14,6 +14,7 @@ use meridian_wire::records::from_base64;
 
 use crate::chunk::undamaged;
 use crate::connection::{describe_cluster, list_tables};
+use crate::definitions::list_functions;
 use crate::error::Result;
 use crate::identity::{Incarnations, Survey, identity_of, is_same_table};
 use crate::job::retry;
@@ -256,13 +257,8 @@ impl<C: Connection> Backup<'_, C> {
     }
 
     async fn save_functions(&self, tables: &[TableDef]) -> Result<Vec<Function>> {
-        let request = Request::MergeFunctions(MergeFunctions::List);
-        let Outcome::Functions(registered) = retry(|| self.cluster.call(request.clone())).await?
-        else {
-            return Err(CallError::unexpected().into());
-        };
         let mut functions = Vec::new();
-        for function in registered {
+        for function in list_functions(self.cluster).await? {
             let mut merges = tables.iter().filter_map(|def| def.options.merge.as_ref());
             if self.options.keyspace.is_some() && !merges.any(|it| it.function == function.name) {
                 continue;

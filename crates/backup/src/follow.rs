@@ -15,6 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::connection::list_tables;
 use crate::create::take_backup;
+use crate::definitions::are_outdated;
 use crate::error::Result;
 use crate::export::Export;
 use crate::identity::{Incarnations, Survey};
@@ -137,6 +138,7 @@ struct Follower<'a, C> {
     bytes: usize,
     written: Option<Instant>,
     compared: Instant,
+    definitions_compared: Instant,
 }
 
 impl<'a, C: Connection> Follower<'a, C> {
@@ -163,6 +165,7 @@ impl<'a, C: Connection> Follower<'a, C> {
             bytes,
             written,
             compared: Instant::now(),
+            definitions_compared: Instant::now(),
         }
     }
 
@@ -170,7 +173,7 @@ impl<'a, C: Connection> Follower<'a, C> {
     async fn run(&mut self, every: Duration, until_due: bool) -> bool {
         let (begun, mut ticks) = (Instant::now(), interval(every.max(Duration::from_millis(1))));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !until_due || begun.elapsed() < BACKUP_EVERY && self.bytes < BACKUP_AFTER_BYTES {
+        while !until_due || !self.is_backup_due(begun).await {
             ticks.tick().await;
             match Box::pin(self.write_point()).await {
                 Ok(false) => return false,
@@ -188,6 +191,19 @@ impl<'a, C: Connection> Follower<'a, C> {
             }
         }
         true
+    }
+
+    async fn is_backup_due(&mut self, begun: Instant) -> bool {
+        if begun.elapsed() >= BACKUP_EVERY || self.bytes >= BACKUP_AFTER_BYTES {
+            return true;
+        }
+        if self.definitions_compared.elapsed() < COMPARE_SETTINGS_EVERY {
+            return false;
+        }
+        self.definitions_compared = Instant::now();
+        // The next point reports a cluster or location that fails.
+        let outdated = Box::pin(are_outdated(self.cluster, self.repository, &self.base));
+        outdated.await.unwrap_or(false)
     }
 
     fn report(&mut self, failure: Option<&BackupError>) {

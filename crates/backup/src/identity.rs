@@ -24,6 +24,10 @@ impl Incarnations {
         Self(view.nodes.iter().filter_map(name).collect())
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     pub(crate) fn is_same_cluster(&self, other: &Self) -> bool {
         !self.0.is_disjoint(&other.0)
     }

@@ -10,11 +10,16 @@ use crate::error::Result;
 use crate::job::retry;
 use crate::{BackupError, Connection};
 
+/// The lowest factor whose quorum survives the loss of a node.
+const FULL_FACTOR: u8 = 3;
+
 /// Where the source kept a keyspace.
 #[derive(Debug)]
 pub struct SavedKeyspace<'a> {
     /// Its replication factors.
     pub replication: &'a BTreeMap<String, u8>,
+    /// Whether every node held a copy, so that nobody can have chosen more.
+    pub was_on_every_node: bool,
     /// The datacenters in which it was resident.
     pub residency: Option<&'a [String]>,
 }
@@ -43,7 +48,7 @@ impl TargetKeyspace<'_> {
         let replication = match existing {
             Some(def) => def.replicas().clone(),
             None if self.replication.is_empty() => {
-                fit_replication(self.saved.replication, |dc| nodes_in(&view, dc))
+                fit_replication(self.saved, |dc| nodes_in(&view, dc))
             }
             None => self.replication.clone(),
         };
@@ -97,15 +102,16 @@ pub(crate) fn nodes_in(view: &ClusterView, dc: &str) -> u8 {
     view.nodes.iter().filter(|node| node.datacenter == dc).count().try_into().unwrap_or(u8::MAX)
 }
 
-/// The source's replication factors, lowered to the sizes of the datacenters. If the cluster lacks
+/// The source's replication factors, fitted to the sizes of the datacenters. If the cluster lacks
 /// one of them, the result is empty, which selects the cluster's default.
 fn fit_replication(
-    saved: &BTreeMap<String, u8>,
+    saved: &SavedKeyspace<'_>,
     nodes_in: impl Fn(&str) -> u8,
 ) -> BTreeMap<String, u8> {
-    let fit = |(dc, factor): (&String, &u8)| {
-        Some((dc.clone(), nodes_in(dc).min(*factor))).filter(|(_, factor)| *factor > 0)
+    let least = if saved.was_on_every_node { FULL_FACTOR } else { 1 };
+    let fit = |(dc, &factor): (&String, &u8)| {
+        Some((dc.clone(), nodes_in(dc).min(factor.max(least)))).filter(|(_, factor)| *factor > 0)
     };
-    let used = saved.iter().filter(|(_, factor)| **factor > 0);
+    let used = saved.replication.iter().filter(|(_, factor)| **factor > 0);
     used.map(fit).collect::<Option<_>>().unwrap_or_default()
 }

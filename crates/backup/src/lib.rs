@@ -8,6 +8,7 @@
 mod chunk;
 mod connection;
 mod create;
+mod definitions;
 mod encryption;
 mod error;
 mod export;

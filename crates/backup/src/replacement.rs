@@ -53,11 +53,10 @@ impl Repository {
                     predecessor.get_or_insert(older.id);
                 }
             } else if is_covered && theirs.is_known() {
-                predecessor = if cluster.is_replacement(&theirs) {
-                    Some(older.id)
-                } else {
-                    older.predecessor
-                };
+                let is_lost = cluster.is_replacement(&theirs);
+                // Another cluster may have written here since, and its backups must stay too.
+                predecessor =
+                    predecessor.max(if is_lost { Some(older.id) } else { older.predecessor });
                 break;
             }
         }

@@ -1,4 +1,4 @@
-//! Keeps a node's data private to its user and group.
+//! Keeps a node's data and its backups private to their user and group.
 
 use std::fs;
 use std::io;
@@ -8,13 +8,13 @@ use std::path::Path;
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-/// Denies other users all access to the files that this process creates, and to existing data.
-/// Call this before starting threads that create files.
-pub(crate) fn restrict(data_dir: &Path) {
+/// Denies other users all access to the files that this process creates, and to existing folders
+/// of data, which earlier releases made world-readable. Their parent may be shared.
+/// Call this before creating files.
+pub(crate) fn restrict(parent: &Path, folders: &[&str]) {
     let denied = Mode::WGRP | Mode::RWXO;
     umask(umask(denied) | denied);
-    // Earlier releases made these world-readable. The data directory itself may be shared.
-    for folder in ["data", "meta"].map(|name| data_dir.join(name)) {
+    for folder in folders.iter().map(|name| parent.join(name)) {
         if let Err(error) = close_to_others(&folder)
             && error.kind() != io::ErrorKind::NotFound
         {

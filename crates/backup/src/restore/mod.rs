@@ -203,7 +203,7 @@ impl<C: Connection> Restore<'_, C> {
             let why = "a restore writes at local-quorum, quorum, each-quorum or all";
             return Err(BackupError::Refused(why.to_owned()));
         }
-        self.check_replication().await?;
+        self.check_replication(plan).await?;
         let tables: Vec<_> = plan.tables.iter().map(|target| target.source).collect();
         let check = async |part: &Part| runner.run(Task::Verify(part.clone()), &drop).await;
         let users = plan.users.filter(|_| !self.options.skip_users);

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_merge_wasm::Package;
 use meridian_service::{
-    ChangeTable, CreateTable, FunctionView, GoldenMerge, MergeFunctions, ModuleState, Outcome,
-    RegisterModule, Request, Scan, TableChange,
+    ChangeTable, CreateTable, GoldenMerge, MergeFunctions, Outcome, RegisterModule, Request, Scan,
+    TableChange,
 };
-use meridian_types::{ConflictPolicy, TableDef, TableEdit, TableName, TableOptions};
+use meridian_types::{ConflictPolicy, KeyspaceDef, TableDef, TableEdit, TableName, TableOptions};
 use meridian_wire::operations::{
     AlterTableSettingsRequest, GetTableSettingsRequest, ImportUsersRequest,
 };
@@ -17,6 +17,7 @@ use super::Restore;
 use super::checkpoint::{Checkpoint, SavedCheckpoints};
 use super::select::{Plan, Target};
 use crate::connection::{describe_cluster, list_tables};
+use crate::definitions::list_functions;
 use crate::error::Result;
 use crate::identity::Incarnations;
 use crate::job::retry;
@@ -64,30 +65,17 @@ impl<C: Connection> Restore<'_, C> {
         Ok(existing)
     }
 
-    async fn functions(&self) -> Result<Vec<FunctionView>> {
-        match self.call(Request::MergeFunctions(MergeFunctions::List)).await? {
-            Outcome::Functions(functions) => Ok(functions),
-            _ => Err(CallError::unexpected().into()),
-        }
-    }
-
-    async fn read_package(&self, Function { package, .. }: &Function) -> Result<Package> {
-        let bytes = self.repository.read_objects(&[*package]).await?;
-        Package::from_bytes(&bytes)
-            .map_err(|why| self.repository.damaged(&package.hash.file(), why))
-    }
-
     /// Refuses a table whose merge function is another one in the cluster than in the backup.
     pub(super) async fn check_functions(&self, plan: &Plan<'_>) -> Result<()> {
         if self.options.allow_other_merge {
             return Ok(());
         }
-        for FunctionView { name, modules } in self.functions().await? {
-            let user = plan.tables.iter().find(|it| function_of(&it.source.options) == Some(&name));
-            let active = modules.iter().find(|it| it.state == ModuleState::Active);
-            let (Some(user), Some(active)) = (user, active) else { continue };
-            if let Some(saved) = plan.functions.iter().find(|it| it.name == name)
-                && blake3::hash(&self.read_package(saved).await?.wasm) == active.id.0
+        for function in list_functions(self.cluster).await? {
+            let name = &function.name;
+            let user = plan.tables.iter().find(|it| function_of(&it.source.options) == Some(name));
+            let Some(user) = user else { continue };
+            if let Some(saved) = plan.functions.iter().find(|it| it.name == *name)
+                && saved.is_active(&function, self.repository).await?
             {
                 continue;
             }
@@ -101,13 +89,23 @@ impl<C: Connection> Restore<'_, C> {
         Ok(())
     }
 
-    pub(super) async fn check_replication(&self) -> Result<()> {
+    pub(super) async fn check_replication(&self, plan: &Plan<'_>) -> Result<()> {
         let view = describe_cluster(self.cluster).await?;
+        let (mut existing, _) = retry(|| list_tables(self.cluster)).await?;
+        existing.retain(|def| plan.keyspaces.contains_key(&def.name));
         for (dc, &factor) in &self.options.replication {
             let nodes = nodes_in(&view, dc);
             if nodes < factor {
                 let why = format!("cannot keep {factor} replicas in {dc}, which has {nodes} nodes");
                 return Err(BackupError::Refused(why));
+            }
+            let differs =
+                |def: &&KeyspaceDef| def.replicas().get(dc).copied().unwrap_or(0) != factor;
+            if let Some(KeyspaceDef { name, .. }) = existing.iter().find(differs) {
+                return Err(BackupError::Refused(format!(
+                    "keyspace {name} exists with another factor than {factor} in {dc}; omit \
+                     --replication, or first run `meridian layout set-replication`"
+                )));
             }
         }
         Ok(())
@@ -194,7 +192,7 @@ impl<C: Connection> Restore<'_, C> {
                         TableEdit::Merge(options.merge),
                     ]);
                     self.job.note(format!("giving the empty table {name} the backup's options"));
-                    let alter = ChangeTable { name, change, if_exists: false };
+                    let alter = ChangeTable { name, change, if_exists: false, force: true };
                     self.call(Request::ChangeTable(alter)).await?;
                 }
                 None => {
@@ -246,10 +244,10 @@ impl<C: Connection> Restore<'_, C> {
     /// Registers a missing function. An existing one stays as it is, because live tables use it.
     async fn register(&self, function: &Function) -> Result<()> {
         let Function { name, strength, .. } = function;
-        if self.functions().await?.iter().any(|it| it.name == *name) {
+        if list_functions(self.cluster).await?.iter().any(|it| it.name == *name) {
             return Ok(());
         }
-        let Package { wasm, golden } = self.read_package(function).await?;
+        let Package { wasm, golden } = function.read(self.repository).await?;
         let sample = |(at, (siblings, merged))| GoldenMerge {
             name: format!("sample {at}"),
             siblings,

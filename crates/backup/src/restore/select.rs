@@ -89,7 +89,10 @@ impl<'a> Plan<'a> {
             };
             TableName::new(target, "any").map_err(invalid)?;
             let residency = manifest.residencies.get(keyspace).map(Vec::as_slice);
-            keyspaces.insert(target.to_owned(), SavedKeyspace { replication, residency });
+            let copies = replication.values().copied().map(usize::from).sum();
+            let was_on_every_node = (1..=copies).contains(&manifest.incarnations.count());
+            let saved = SavedKeyspace { replication, was_on_every_node, residency };
+            keyspaces.insert(target.to_owned(), saved);
             for source in manifest.tables.iter().filter(|it| it.name.keyspace() == keyspace) {
                 let name = match selection {
                     Selection::Table { name, .. } if *name != source.name => continue,

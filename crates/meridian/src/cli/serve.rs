@@ -61,7 +61,7 @@ pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
     crate::wildcard::fit_to_kernel(&mut loaded.options);
     let options = &loaded.options;
     let log = crate::logging::start(&options.telemetry.level, options.telemetry.format)?;
-    crate::permissions::restrict(&options.node.data_dir);
+    crate::permissions::restrict(&options.node.data_dir, &["data", "meta"]);
     raise_limits();
     let is_small = options.storage.memory_bytes < crate::allocator::HUGE_PAGES_FROM_BYTES;
     if is_small {

@@ -3,6 +3,7 @@
 mod changes;
 mod clusters;
 pub(crate) mod data;
+mod defaults;
 mod elements;
 mod item_watches;
 mod items;

@@ -87,7 +87,8 @@ async fn each_element_keeps_its_lifetime() -> Result<()> {
         assert_eq!(run(node, lists)?, ["b", "c", "a", ":3", far], "{}", node.name);
     }
     // The records also hold the deadlines that no command reports yet.
-    let fingerprints = |node: &Node| location.fingerprints(&format!("--address {}", node.grpc));
+    let other = Location::directory(&target.folder().join("fingerprints"));
+    let fingerprints = |node: &Node| other.fingerprints(&format!("--address {}", node.grpc));
     assert_eq!(fingerprints(restored)?, fingerprints(us)?);
 
     // Uneven lifetimes do not give their deadline to a live key either.

@@ -102,20 +102,20 @@ struct ThrottleArgs {
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    #[command(flatten)]
-    source: SourceArgs,
     /// Exit with 0 even if the backup may lack writes that only unreachable nodes hold.
     #[arg(long)]
     allow_unreachable: bool,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 #[derive(Debug, Args)]
 struct FollowArgs {
-    #[command(flatten)]
-    source: SourceArgs,
     /// Time between recovery points.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     every: Duration,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 /// What a backup reads.
@@ -189,6 +189,7 @@ impl SourceArgs {
     async fn open(self) -> Result<(Cluster, Repository, CreateOptions, Job), Failure> {
         let Self { location, keyspace, replicas, full, resume, throttle, connect } = self;
         let (key, cluster) = (location.key()?, Cluster::open(connect).await?);
+        crate::permissions::restrict(location.location.as_ref(), &["backups", "points"]);
         let repository =
             Repository::open_or_create(&location.location, location.s3_endpoint.as_deref())?;
         let mut options = CreateOptions::default();

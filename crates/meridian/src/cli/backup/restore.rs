@@ -133,9 +133,6 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
         it.id.clone()
     });
     let restored = watch(&job, output, restore).await?;
-    if !options.replication.is_empty() {
-        warn_of_other_replication(&cluster, &options, &restored, output).await;
-    }
     let Restored { id, tables, records, expired, .. } = &restored;
     let (tables, records) = (count(tables.len(), "table"), count(records, "record"));
     let seconds = begun.elapsed().as_secs_f64();
@@ -152,29 +149,4 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
          or restore under another name with --as",
         count(restored.conflicts, "record")
     )))
-}
-
-/// A keyspace that exists keeps its replication factors.
-async fn warn_of_other_replication(
-    cluster: &Cluster,
-    options: &RestoreOptions,
-    restored: &Restored,
-    output: Output,
-) {
-    // The restore is complete, so this must not fail the command.
-    let Ok(Outcome::Tables { keyspaces, .. }) = cluster.call(Request::ListTables).await else {
-        return;
-    };
-    for keyspace in keyspaces {
-        let name = &keyspace.name;
-        let factor = |dc| keyspace.replication.get(dc).copied().unwrap_or(0);
-        if restored.tables.iter().any(|table| table.keyspace() == name)
-            && options.replication.iter().any(|(dc, wanted)| factor(dc) != *wanted)
-        {
-            output.warn(format_args!(
-                "--replication has no effect on the existing keyspace {name}; use `meridian layout \
-                 set-replication`"
-            ));
-        }
-    }
 }
