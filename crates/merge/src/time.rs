@@ -6,7 +6,7 @@ use chrono::{DateTime, FixedOffset};
 #[must_use]
 pub fn read_time(text: &str) -> Option<DateTime<FixedOffset>> {
     // Most texts are no time, and should cost no allocation.
-    text.starts_with(|first: char| first.is_ascii_digit()).then_some(())?;
+    text.trim_start().starts_with(|first| matches!(first, '0'..='9' | '+' | '-')).then_some(())?;
     // Unlike RFC 3339, this also takes the `+0000` of cqlsh.
     let time = text.parse::<DateTime<FixedOffset>>();
     // A date needs all its digits, because `01-02-03` is ambiguous.

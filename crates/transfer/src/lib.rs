@@ -28,7 +28,7 @@ pub use compare::{Comparison, Difference, Precision};
 pub use dynamodb::DeclaredType;
 pub use encoding_rs::Encoding;
 pub use error::ReadError;
-pub use export::{Compression, ExportWriter, Header, Merge, Origin, Residency};
+pub use export::{Compression, ExportWriter, Header, Merge, MergeFn, Origin, Residency};
 pub use input::Input;
 pub use items::{EncodeSortKey, sort_key_of};
 pub use source::{Checked, Format, Item, Items, ReadOptions, Source};

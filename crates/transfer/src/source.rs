@@ -8,7 +8,7 @@ use meridian_wire::records::Record;
 
 use crate::duplicates::{Names, Positions, Replaced};
 use crate::error::{NOT_UTF8, Result, at_line, quote};
-use crate::export::{self, ExportReader, Merge};
+use crate::export::{self, ExportReader, Merge, MergeFn};
 use crate::items::{EncodeSortKey, sort_key_of};
 use crate::json::{Document, Documents, Framing, key_of};
 use crate::key_fields::KeyFields;
@@ -68,6 +68,7 @@ pub struct Source {
     key_fields: KeyFields,
     keep_last: bool,
     merge: Option<Merge>,
+    validator: Option<Arc<MergeFn>>,
 }
 
 /// A file that was read to its end.
@@ -126,7 +127,7 @@ impl Source {
             }
         };
         let (key_fields, keep_last) = (KeyFields::default(), options.keep_last);
-        Ok(Self { input, content, key_fields, keep_last, merge: None })
+        Ok(Self { input, content, key_fields, keep_last, merge: None, validator: None })
     }
 
     /// Makes each row an item, whose sort key `encode` makes of these fields or columns.
@@ -142,6 +143,12 @@ impl Source {
     #[must_use]
     pub fn with_merge(self, merge: Option<Merge>) -> Self {
         Self { merge, ..self }
+    }
+
+    /// Makes [`Self::check`] refuse a file with a value that this function rejects.
+    #[must_use]
+    pub fn with_validator(self, validator: Option<Arc<MergeFn>>) -> Self {
+        Self { validator, ..self }
     }
 
     /// Appends these fields or columns to each key, with colons between them.
@@ -196,6 +203,7 @@ impl Source {
             match record {
                 Ok(record) => {
                     valid += 1;
+                    self.validate(&record).map_err(|why| at_line(line, why))?;
                     if self.header().is_none() && odd_key.is_none() {
                         odd_key = note_on_key(line, &record.key);
                     }
@@ -233,6 +241,14 @@ impl Source {
         let duplicates = replaced.count;
         let items = Items::new(Arc::new(CheckedFile { source: self, policy, replaced }));
         Ok(Checked { count: count - duplicates, duplicates, notes, items })
+    }
+
+    fn validate(&self, Record { key, value, .. }: &Record) -> std::result::Result<(), String> {
+        let Some(function) = &self.validator else { return Ok(()) };
+        function(std::slice::from_ref(value)).map(drop).map_err(|why| {
+            let key = quote(&String::from_utf8_lossy(key));
+            format!("the table's merge function refuses the value of {key}: {why}")
+        })
     }
 
     /// Reads the file again, to name the key and the lines of the records at two positions.

@@ -307,21 +307,21 @@ async fn elements_that_outlive_their_key_keep_their_lifetimes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn options_that_an_existing_table_or_the_file_overrules_are_reported() -> Result<()> {
+async fn options_that_an_existing_table_or_the_file_contradicts_are_refused() -> Result<()> {
     let cluster = Cluster::start("one-node").await?;
     for line in
         ["table create t.a --policy lww", "export t.a @rows", "backup create @saved --keyspace t"]
     {
         run(&cluster, line)?;
     }
-    for (line, warning) in [
-        ("import rows --table t.a --create-table siblings", "t.a exists with the policy lww"),
-        ("import rows --table t.a --format csv", "--format has no effect on an export"),
-        ("backup create saved --keyspace t", "only some keys of a transaction"),
-        ("restore saved --keyspace t --as u", "only some keys of a transaction"),
-        ("restore saved --replication local=0", "no effect on the existing keyspace t"),
+    for (line, code, message) in [
+        ("import rows --table t.a --create-table siblings", 1, "t.a exists with the policy lww"),
+        ("import rows --table t.a --format csv", 1, "an export, not CSV"),
+        ("backup create saved --keyspace t", 0, "only some keys of a transaction"),
+        ("restore saved --keyspace t --as u", 0, "only some keys of a transaction"),
+        ("restore saved --replication local=0", 1, "keyspace t exists with another factor"),
     ] {
-        crate::tls::expect(cluster.folder(), &format!("{line} --data ."), 0, warning);
+        crate::tls::expect(cluster.folder(), &format!("{line} --data ."), code, message);
     }
     Ok(())
 }

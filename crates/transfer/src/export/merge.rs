@@ -13,7 +13,8 @@ use crate::source::Parsed;
 /// The most that the siblings of one key may take in memory.
 const MAX_BYTES: usize = 256 << 20;
 
-type MergeFn = dyn Fn(&[Bytes]) -> Result<Bytes, String> + Send + Sync;
+/// Merges values, or says why it cannot.
+pub type MergeFn = dyn Fn(&[Bytes]) -> Result<Bytes, String> + Send + Sync;
 
 /// The merge function of an exported table.
 #[derive(Clone)]

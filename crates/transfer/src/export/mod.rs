@@ -24,7 +24,7 @@ use line::Line;
 use merge::Siblings;
 
 pub(crate) use line::{decode, subkey_of};
-pub use merge::Merge;
+pub use merge::{Merge, MergeFn};
 pub use writer::{Compression, ExportWriter};
 
 const VERSION_FIELD: &str = "meridian_export";

@@ -35,6 +35,7 @@ pub struct RedisTls {
 pub struct RedisServer {
     info: ConnectionInfo,
     tls: RedisTls,
+    allows_plaintext_login: fn(&str) -> bool,
 }
 
 impl RedisServer {
@@ -70,7 +71,14 @@ impl RedisServer {
         if let (None, Some(password)) = (login.password(), password) {
             login = login.set_password(password);
         }
-        Ok(Self { info: info.set_redis_settings(login.set_skip_set_lib_name()), tls })
+        let info = info.set_redis_settings(login.set_skip_set_lib_name());
+        Ok(Self { info, tls, allows_plaintext_login: |_| false })
+    }
+
+    /// Says which addresses may get the password without TLS. By default none may.
+    #[must_use]
+    pub fn allowing_plaintext_login(self, allows_plaintext_login: fn(&str) -> bool) -> Self {
+        Self { allows_plaintext_login, ..self }
     }
 
     /// The number of the URL's database.
@@ -92,6 +100,14 @@ impl RedisServer {
     pub(super) fn connect(&self, (host, port): &Endpoint) -> RedisResult<Connection> {
         // The error means that a provider is installed already.
         drop(rustls::crypto::ring::default_provider().install_default());
+        if matches!(self.info.addr(), ConnectionAddr::Tcp(..))
+            && self.info.redis_settings().password().is_some()
+            && !(self.allows_plaintext_login)(&format!("{host}:{port}"))
+        {
+            let why = "it would get the password in plaintext; use rediss://, or pass \
+                       --allow-plaintext-login";
+            return Err(std::io::Error::other(why).into());
+        }
         let (host, port) = (host.clone(), *port);
         let info = self.info.clone().set_addr(match self.info.addr() {
             ConnectionAddr::Tcp(..) => ConnectionAddr::Tcp(host, port),

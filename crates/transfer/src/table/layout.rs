@@ -126,6 +126,15 @@ impl Layout {
         let key_column = key_column(&names, key)
             .map_err(|why| ReadError::Invalid(format!("invalid --columns: {why}")))?;
         let (sample, first) = sample_of_width(&samples, names.len())?;
+        let has_names = |row: &&Row| {
+            row.fields.len() >= names.len()
+                && row.fields.iter().zip(&names).all(|(field, name)| is_named(field, name))
+        };
+        // A title has one cell, which a spreadsheet pads with empty ones.
+        let below_titles = sample.rows.iter().find(|row| row.width() > 1 || names.len() == 1);
+        let first = below_titles
+            .filter(|it| syntax.header_line.is_none() && has_names(it))
+            .unwrap_or(first);
         let in_place = |at: &usize| is_named(&first.fields[*at], &names[*at]);
         let anywhere = |name: &&String| first.fields.iter().any(|it| is_named(it, name));
         let header_line =

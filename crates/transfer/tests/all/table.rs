@@ -102,6 +102,7 @@ fn a_file_without_a_header_gets_its_names_from_an_option() {
         ("\n1;a;\n2;b, c;\n", None),
         ("sep=:\n1:a\n2:b, c\n", None),
         ("ID\tN\n1\ta\n2\tb, c\n", None),
+        ("Title,\nid,n\n1,a\n2,\"b, c\"\n", None),
         ("Title\ncode;name\n1;a\n2;b, c\n", Some(2)),
     ] {
         assert_eq!(read(text, "id,n", header_line).unwrap(), expected, "{text}");

@@ -1,16 +1,19 @@
-//! Gives readers of an imported table the values that the exported table's merge function gave.
+//! Gives readers of an imported table the values that the exported table's merge function gave, and
+//! keeps out those that the table's own function rejects.
 
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use meridian_merge::builtin;
-use meridian_transfer::{Header, Merge};
-use meridian_types::TableOptions;
+use bytes::Bytes;
+use meridian_merge::{Strength, builtin};
+use meridian_transfer::{Header, Merge, MergeFn};
+use meridian_types::catalog::Version;
+use meridian_types::{TableDef, TableOptions, TableSettings};
 
 use crate::cli::connect::Session;
-use crate::cli::kv;
 use crate::cli::merge::{Function, active_module, fetch_module, modules_of};
 use crate::cli::output::Failure;
+use crate::cli::{kv, table_settings};
 
 /// The function that must merge an export's siblings for a table with these options. `None` if that
 /// table merges them in the same way, or the exported one did not.
@@ -43,13 +46,49 @@ pub(super) async fn function_for(
             false => Err(refuse("and another version is active here; activate the exported one")),
         };
     }
-    let function = match (exported, builtin(name)) {
-        (Some(module), _) => fetch_module(session, name, module).await?.0,
-        (None, Some(builtin)) => Function::Builtin(builtin),
+    let (function, strength) = match (exported, builtin(name)) {
+        (Some(module), _) => (fetch_module(session, name, module).await?.0, module.strength),
+        (None, Some(builtin)) => (Function::Builtin(builtin), builtin.strength),
         (None, None) => return Err(refuse("which is not registered here; register it")),
     };
-    let function = Arc::new(move |siblings: &[_]| {
-        function.merge_fn().merge(siblings).map_err(|fault| fault.to_string())
+    let merge = callable(function);
+    let function = Arc::new(move |siblings: &[Bytes]| match siblings {
+        // Readers of a lattice get equal siblings as they were written.
+        [first, ..] if strength == Strength::Lattice && siblings.iter().all(|it| it == first) => {
+            Ok(first.clone())
+        }
+        _ => merge(siblings),
     });
     Ok(Some(Merge { function, now: kv::now()? }))
+}
+
+/// The function of a table that gets the export of one with another policy. Nodes validate only
+/// the puts of clients.
+pub(super) async fn validator(
+    session: &Session,
+    export: Option<&Header>,
+    table: Option<&TableDef>,
+) -> Result<Option<Arc<MergeFn>>, Failure> {
+    let name_of = |options: &TableOptions| options.merge.as_ref().map(|it| it.function.clone());
+    let (Some(header), Some(table)) = (export, table) else { return Ok(None) };
+    let Some(name) =
+        name_of(&table.options).filter(|it| name_of(&header.options).as_ref() != Some(it))
+    else {
+        return Ok(None);
+    };
+    let settings = table_settings::get(session, &table.name).await?.unwrap_or_default();
+    if !TableSettings::new(settings, Version::default()).validates() {
+        return Ok(None);
+    }
+    let function = match active_module(&modules_of(session, &name).await?) {
+        Some(module) => Some(fetch_module(session, &name, module).await?.0),
+        None => builtin(&name).map(Function::Builtin),
+    };
+    Ok(function.map(callable))
+}
+
+fn callable(function: Function) -> Arc<MergeFn> {
+    Arc::new(move |siblings: &[_]| {
+        function.merge_fn().merge(siblings).map_err(|fault| fault.to_string())
+    })
 }

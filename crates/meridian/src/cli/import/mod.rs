@@ -16,6 +16,7 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use meridian_backup::keyspace::{SavedKeyspace, TargetKeyspace};
 use meridian_backup::sorted;
+use meridian_service::{ChangeTable, Request, TableChange};
 use meridian_transfer::{
     Backslashes, Checked, Format, Header, Input, ReadError, ReadOptions, RedisServer, Residency,
     Source, TableSyntax,
@@ -180,23 +181,24 @@ impl ImportArgs {
         }
     }
 
-    /// Reports the options that an existing table or the file overrules.
-    fn warn_of_overruled(
+    /// Refuses the options that an existing table or the file contradicts.
+    fn check_options(
         &self,
         table: &TableName,
         policy: ConflictPolicy,
         export: Option<&Header>,
-        output: Output,
-    ) {
+    ) -> anyhow::Result<()> {
         if self.create_table.is_some_and(|wanted| wanted != policy) {
             let policy = policy.name();
-            output.warn(format_args!(
-                "--create-table has no effect: {table} exists with the policy {policy}"
+            return Err(anyhow!(
+                "{table} exists with the policy {policy}; omit --create-table, or choose another \
+                 table"
             ));
         }
         if export.is_some() && matches!(self.format, Some(FormatName::Csv)) {
-            output.warn("--format has no effect on an export");
+            return Err(anyhow!("the file is an export, not CSV; omit --format"));
         }
+        Ok(())
     }
 
     fn check_level(&self, what: &str) -> anyhow::Result<()> {
@@ -295,15 +297,17 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
         return Err(Failure::Usage("a table with a sort key is lww or siblings".to_owned()));
     }
     export.iter().try_for_each(|header| args.check_export(header, name, policy))?;
-    args.warn_of_overruled(name, policy, export.as_ref(), output);
+    args.check_options(name, policy, export.as_ref())?;
 
     let mut merge = None;
     if let Some(header) = export.as_ref().filter(|_| !args.allow_other_merge) {
         let target = existing.as_ref().map_or(&options, |table| &table.options);
         merge = Box::pin(merged::function_for(&session, header, target)).await?;
     }
-    let checked =
-        check(source.with_merge(merge), &columns, policy, Meter::new(Some(bytes), output));
+    let validator =
+        Box::pin(merged::validator(&session, export.as_ref(), existing.as_ref())).await?;
+    let source = source.with_merge(merge).with_validator(validator);
+    let checked = check(source, &columns, policy, Meter::new(Some(bytes), output));
     let Checked { count, duplicates, notes, items, .. } = checked.map_err(refuse)?;
     notes.iter().for_each(|note| output.note(note));
 
@@ -379,7 +383,8 @@ async fn keep_resident(
     Residency { datacenters, replication }: &Residency,
     output: Output,
 ) -> Result<(), Failure> {
-    let saved = &SavedKeyspace { replication, residency: Some(datacenters) };
+    let saved =
+        &SavedKeyspace { replication, was_on_every_node: false, residency: Some(datacenters) };
     let keyspace = TargetKeyspace { name: table.keyspace(), saved, replication: &BTreeMap::new() };
     Ok(keyspace.prepare(session, |note| output.note(note)).await?)
 }
@@ -405,14 +410,17 @@ async fn create(
         );
     }
     if is_new {
-        output.note(format_args!("created table {name} (policy {described})"));
-        // Settings and indexes can be added later, so the rows are loaded even without them.
         if let Err(failure) = table_settings::alter(session, name, settings, Vec::new()).await {
-            output.warn(format_args!(
-                "the exported settings were not applied; set them with `meridian table \
-                 alter`: {failure}"
-            ));
+            // A repeated import would leave the settings of an existing table as they are.
+            let change = TableChange::Drop;
+            let change = ChangeTable { name: name.clone(), change, if_exists: true, force: false };
+            session.ask(Request::ChangeTable(change), schema::is_new).await?;
+            let why = "cannot apply the exported settings, so nothing was written";
+            return Err(
+                anyhow!("{why}; to do without them, create the table first: {failure}").into()
+            );
         }
+        output.note(format_args!("created table {name} (policy {described})"));
     }
     Ok(table)
 }

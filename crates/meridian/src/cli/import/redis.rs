@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
+use meridian_client::Security;
 use meridian_transfer::{Item, RedisEvent, RedisServer, RedisSource, RedisTls, TableSyntax};
 use meridian_types::{ConflictPolicy, TableName, TableOptions};
 use serde_json::json;
@@ -104,6 +105,10 @@ fn plan(args: &ImportArgs, url: &str) -> Result<(RedisServer, TableName), Failur
     args.check_level("Redis data")?;
     let server = RedisServer::new(url, args.redis.redis_password.as_deref(), args.redis.tls()?)
         .map_err(|error| usage(&error.to_string()))?;
+    let server = match args.connect.credentials()?.allows_plaintext_login {
+        true => server.allowing_plaintext_login(|_| true),
+        false => server.allowing_plaintext_login(|to| Security::default().allows_secrets_to(to)),
+    };
     let default = || TableName::new("redis", &format!("db{}", server.database())).ok();
     let table = args.table.clone().or_else(default);
     Ok((server, table.ok_or_else(|| usage("name the target with --table"))?))
