@@ -213,11 +213,10 @@ describe("shared documents", () => {
       t.diagnostic(`bytes per keystroke: ${Math.round(received.bytes / count)}`);
       assert.ok(received.bytes < count * 1000);
 
-      const { context } = await (await call(`${us}/v1/kv/docs/${key}?consistency=ALL`, { headers: { accept: "application/json" } })).json();
-      await put(us, key, open("yjs", []).create(), { "meridian-context": context });
-      await shows("start");
-      await call(`${us}/v1/kv/docs/${key}`, { method: "DELETE" });
+      await call(`${us}/v1/kv/docs/${key}?consistency=ALL`, { method: "DELETE" });
       await shows("");
+      await put(us, key, open("yjs", []).create());
+      await shows("start");
     });
 
     test("automerge: changes that contradict each other are reported and kept", async () => {

@@ -18,7 +18,7 @@ use meridian_types::{ConflictPolicy, KeyError, Limits, Millis};
 use crate::edit::{Edit, NewEntry, Update};
 use crate::overlay::{KeyId, Overlay};
 use crate::siblings::Siblings;
-use crate::{Snapshot, Stop, check_count, later_deadline, new_deadline, sibling_values};
+use crate::{Snapshot, Stop, check_count, new_deadline, sibling_values};
 
 /// A page ends at this size, or after this many rows without a value.
 const PAGE_BYTES: usize = 1 << 20;
@@ -332,16 +332,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                     || siblings.bytes > 0 && siblings.bytes + added > MAX_SIBLING_BYTES
             }
         };
-        let repeats =
-            |old: &Entry| old.value == entry.0 && later_deadline(old.expires, expires) == expires;
-        // Repeated puts of the only value do not fill an item. Naming just some entries in the context
-        // is no option, because a context must also cover what those have replaced. In a history, a
-        // rollback would take the write for a merged value that was written back.
-        let may_absorb = is_blind && !self.access.is_folded && !self.access.has_resolver;
         match write.action {
-            ItemAction::Put(..) if is_full && may_absorb && left.iter().all(repeats) => {
-                self.store(&write.sort_key, entry, None)
-            }
             ItemAction::Put(..) if is_full => Err(Stop::Failed(RequestError::Siblings { count })),
             _ => self.store(&write.sort_key, entry, Some(context)),
         }

@@ -16,8 +16,6 @@ pub struct ItemAccess {
     pub policy: ConflictPolicy,
     /// Whether replicas fold the siblings of an item, so that it may have more.
     pub is_folded: bool,
-    /// Whether a resolver merges the items, which may count equal siblings.
-    pub has_resolver: bool,
     /// Whether the delete of a range must write to each of its items.
     pub deletes_each_item: bool,
     /// What to do.

@@ -212,8 +212,8 @@ impl FindingKind {
                  values when you read them and write the result with the context of that read."
             }
             Self::FailedMerges => {
-                "Pass these values to `meridian merge run` and correct the function, or set \
-                 `validate=true` on the table so that such values are refused."
+                "Pass these values to `meridian merge run` and correct the function. Unless a \
+                 table sets `validate=false`, it refuses the values that its function rejects."
             }
             Self::DoubleGrants => {
                 "Make every write of the key at `SERIAL`, which a minority refuses, send them all \

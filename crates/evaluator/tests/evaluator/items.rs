@@ -25,7 +25,6 @@ fn run(replica: &Replica, operation: ItemOperation) -> (ItemOutcome, Group) {
         partition: key("room"),
         policy: ConflictPolicy::Lww,
         is_folded: false,
-        has_resolver: false,
         deletes_each_item: false,
         operation,
     };
@@ -111,7 +110,6 @@ fn skipped_items_return_after_a_write_an_aborted_delete_or_a_step_back_of_the_cl
         partition: key("room"),
         policy: ConflictPolicy::Lww,
         is_folded: false,
-        has_resolver: false,
         deletes_each_item: false,
         operation,
     };

@@ -23,7 +23,6 @@ fn access(operation: ItemOperation) -> ItemAccess {
         partition: key("files"),
         policy: ConflictPolicy::Lww,
         is_folded: false,
-        has_resolver: false,
         deletes_each_item: true,
         operation,
     }

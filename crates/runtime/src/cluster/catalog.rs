@@ -188,12 +188,6 @@ impl TableRef {
         let merge = self.def.options.merge.as_ref().filter(|_| self.settings.validates())?;
         Some(&merge.function)
     }
-
-    /// The function with which a serial put without a context is merged. That gives the put the
-    /// key's later deadline, so a table must ask for it by setting `validate` itself.
-    pub(crate) fn serial_merger(&self) -> Option<&str> {
-        self.validator().filter(|_| self.settings.get(TableSettings::VALIDATE).is_some())
-    }
 }
 
 /// Everything that a request needs to know of the catalog.

@@ -36,7 +36,7 @@ use crate::replica::is_lattice;
 use crate::replica::last_deadline;
 
 /// A row or an outline, and what a client sees of it.
-pub(super) type Shown = (GetDone, Result<Vec<ReadValue>, RequestError>);
+pub(crate) type Shown = (GetDone, Result<Vec<ReadValue>, RequestError>);
 
 /// Hears of the rows that reads find with several values.
 pub(crate) trait SiblingObserver: Send + Sync {
@@ -117,7 +117,7 @@ impl RowReader {
     }
 
     /// Reads a key for a client: its row or outline, and what [`Self::shown_values`] gives for the row.
-    pub(super) async fn read_shown(
+    pub(crate) async fn read_shown(
         &self,
         budget: &Budget,
         (table, key): (&TableRef, &Bytes),

@@ -30,7 +30,6 @@ pub(super) struct Replacement<'a> {
     key: &'a Bytes,
     sort_key: Option<&'a Bytes>,
     context: Context,
-    is_delete: bool,
     /// The write ID, and the key under which replicas remember it.
     write: Option<(WriteId, &'a Bytes)>,
 }
@@ -73,8 +72,7 @@ impl PartialContexts {
             return None;
         }
         let context = self.resolver.open_context(table, command).ok()??;
-        let (is_delete, write) = (command.value().is_none(), write_id.zip(Some(key)));
-        Some(Replacement { table, key, sort_key: None, context, is_delete, write })
+        Some(Replacement { table, key, sort_key: None, context, write: write_id.zip(Some(key)) })
     }
 
     pub(super) fn of_items<'a>(
@@ -95,14 +93,7 @@ impl PartialContexts {
             let item = (table.def.id, &key[..], &it.sort_key[..]);
             let context = open_item_context(self.resolver.token_key(), item, it.context.as_ref()?);
             let (sort_key, context) = (Some(&it.sort_key), context.ok()?);
-            Some(Replacement {
-                table,
-                key,
-                sort_key,
-                context,
-                is_delete: it.value().is_none(),
-                write,
-            })
+            Some(Replacement { table, key, sort_key, context, write })
         });
         replacements.collect()
     }
@@ -122,8 +113,7 @@ impl PartialContexts {
             // A retry of an applied write must not be reported as not applied.
             let is_applied =
                 || write.write.is_some_and(|(id, key)| self.store.knows_write(table, key, id, now));
-            let settings = &write.table.settings;
-            if settings.refuses_partial_context(&table.options, write.is_delete) && !is_applied() {
+            if write.table.settings.refuses_partial_context() && !is_applied() {
                 self.env.metrics().count_partial_context(&report.table);
                 return Err(RequestError::partial_context(&report));
             }

@@ -74,14 +74,10 @@ fn a_stale_context_does_not_bypass_the_cap() {
 }
 
 #[test]
-fn repeating_one_value_succeeds_and_keeps_the_row_small() {
+fn a_list_of_siblings_loses_no_equal_value_at_the_cap() {
     let cluster = Cluster::of(3);
-    cluster.put(1, "key", "other", All);
-    assert_eq!(accepted(&cluster, 1, |_| put("key", "same", All)), 300);
-    assert!(cluster.entries_at(1, "key") < 200, "{:?}", cluster.entries("key"));
-    let mut values = cluster.get(2, "key", All);
-    values.dedup();
-    assert_eq!(values, ["other", "same"]);
+    let count = accepted(&cluster, 1, |_| put("key", "same", All));
+    assert_eq!((count < 200, cluster.get(2, "key", All).len()), (true, count));
 }
 
 #[test]

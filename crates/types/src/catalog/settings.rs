@@ -165,12 +165,10 @@ impl TableSettings {
         self.get(Self::IMPORTED_MS)?.parse().ok().map(Millis)
     }
 
-    /// Whether [`Self::PARTIAL_CONTEXT`] refuses a put or a delete. By default it accepts only the
-    /// put of a shared document, which loses nothing by being merged with the fold.
+    /// Whether [`Self::PARTIAL_CONTEXT`] refuses such a write, as it does by default.
     #[must_use]
-    pub fn refuses_partial_context(&self, options: &TableOptions, is_delete: bool) -> bool {
-        let by_default = is_delete || !options.has_documents();
-        self.get(Self::PARTIAL_CONTEXT).map_or(by_default, |value| value == "refuse")
+    pub fn refuses_partial_context(&self) -> bool {
+        self.get(Self::PARTIAL_CONTEXT) != Some("accept")
     }
 
     /// The value of a size setting, in bytes.
@@ -360,17 +358,13 @@ mod tests {
         assert_eq!(unset.history_ms(&merging("automerge")), 10_000);
         assert_eq!(unset.history_bytes(), 1 << 20);
         assert!(unset.validates() && !with("validate", "false").validates());
-        let (sets, documents) = (merging("union-json"), merging("yjs"));
-        assert!(unset.refuses_partial_context(&sets, false));
-        assert!(unset.refuses_partial_context(&documents, true));
-        assert!(!unset.refuses_partial_context(&documents, false));
+        assert!(unset.refuses_partial_context());
 
         for (text, millis) in [("0", 0), ("0s", 0), ("1h", 3_600_000)] {
             assert_eq!(with("history", text).history_ms(&merging("yjs")), millis);
         }
         assert_eq!(with("history_bytes", "64KiB").history_bytes(), 64 << 10);
-        assert!(with("partial_context", "refuse").refuses_partial_context(&documents, false));
-        assert!(!with("partial_context", "accept").refuses_partial_context(&sets, true));
+        assert!(!with("partial_context", "accept").refuses_partial_context());
         for (name, bad) in [
             ("history", "5"),
             ("history", "31d"),

@@ -124,13 +124,19 @@ impl Merger {
         .await
     }
 
-    /// Calls a function with one value. Values rarely repeat, so the result is not cached.
+    /// Whether a function merges all values that it accepts one by one.
+    pub(crate) fn is_total(&self, function: &str) -> bool {
+        let is_partial = |it: Arc<Loaded>| matches!(&it.code, Code::Module(it) if !it.is_total());
+        !self.functions.serving(function).is_ok_and(is_partial)
+    }
+
+    /// Calls a function with a new value. Values rarely repeat, so the result is not cached.
     pub(crate) async fn validate(
         self: &Arc<Self>,
         function: &str,
-        value: Bytes,
+        values: Vec<Bytes>,
     ) -> Result<(), MergeFault> {
-        let (function, bytes, values) = (self.active(function).await?, value.len(), [value]);
+        let (function, bytes) = (self.active(function).await?, total_bytes(&values));
         let call = move |this: &Self, function: &Loaded, memory: &Memory| {
             this.call(function, &values, memory).0
         };

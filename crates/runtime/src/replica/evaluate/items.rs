@@ -62,14 +62,8 @@ impl ItemPrograms {
     ) -> Result<Bytes, RequestError> {
         let ((table, policy), partition) = (self.table(name)?, read.partition.clone());
         let operation = ItemOperation::Read(read.resolve(&self.replica.env.options().limits)?);
-        let access = ItemAccess {
-            partition,
-            policy,
-            is_folded: false,
-            has_resolver: false,
-            deletes_each_item: false,
-            operation,
-        };
+        let access =
+            ItemAccess { partition, policy, is_folded: false, deletes_each_item: false, operation };
         let outcome = slot.items(&access)?;
         if slot.is_trial() {
             return Ok(Bytes::new());
@@ -132,7 +126,6 @@ impl ItemPrograms {
             partition: partition.clone(),
             policy,
             is_folded,
-            has_resolver: table.def.options.merge.is_some() && !is_folded,
             // An index merges a row's siblings without looking at range tombstones.
             deletes_each_item: table.def.options.merge.is_some()
                 && table.settings.indexes().next().is_some(),
@@ -159,7 +152,6 @@ fn ends(
                 partition: partition.clone(),
                 policy,
                 is_folded: false,
-                has_resolver: false,
                 deletes_each_item: false,
                 operation: ItemOperation::Read(read),
             })?;

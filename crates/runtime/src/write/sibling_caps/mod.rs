@@ -197,10 +197,9 @@ impl SiblingCaps {
         if fits {
             return Ok(new.context);
         }
-        // The write may supersede expired values, and its duplicates unless a resolver counts them.
+        // The write may supersede expired values. Only a lattice cannot count its duplicates.
         let (view, now) = (row.renewed(), self.env.wall());
-        let may_absorb = is_lattice || table.def.options.merge.is_none();
-        let repeats = |entry: &Entry| may_absorb && new.repeats(entry);
+        let repeats = |entry: &Entry| is_lattice && new.repeats(entry);
         let (hidden, live): (Vec<&Entry>, Vec<&Entry>) =
             new.siblings(&view).into_iter().partition(|it| repeats(it) || !it.is_visible(now));
         let has_duplicate = hidden.iter().any(|it| repeats(it));

@@ -1,4 +1,4 @@
-//! With `validate=true`, a serial put without a context merges, as it does at other levels.
+//! A serial put without a context merges, as it does at other levels.
 
 use std::sync::Arc;
 
@@ -7,8 +7,12 @@ use meridian_types::Limits;
 
 use super::plan::Write;
 use crate::coordinate::Merger;
+use crate::env::invalid;
 use crate::read::{SiblingName, name_sibling};
 use crate::replica::{Edit, last_deadline};
+
+/// Puts with the same relative TTL can be decided in another order than that of their deadlines.
+const MAX_EXTENSION_MS: u64 = 120_000;
 
 /// Turns such a put into one of the merged value, because a round stores a single value.
 pub(super) async fn merge_into(
@@ -21,14 +25,24 @@ pub(super) async fn merge_into(
     let (Edit::Put { value, expires }, true, [_, ..]) = (&mut write.edit, applies, current) else {
         return Ok(());
     };
+    // No part of the result may expire early or never, and the put must not outlive its TTL by much.
+    if let Some(own) = expires {
+        *own = match (*own, last_deadline(current)) {
+            (None, None) => None,
+            (Some(own), Some(others)) if others <= own.plus(MAX_EXTENSION_MS) => {
+                Some(own.max(others))
+            }
+            _ => {
+                let why = "the put would be merged into a value with another lifetime; keep the \
+                           key's TTL, or send a context to replace the value";
+                return Err(invalid("ttl", why));
+            }
+        };
+    }
     let values = current.iter().map(|it| &it.value).chain([&*value]).cloned().collect();
     *value = merger.merge(function, values).await.map_err(|fault| RequestError::NotMerged {
         function: function.to_owned(),
         why: name_sibling(fault, &SiblingName::all_of(current)).to_string(),
     })?;
-    // No part of the result may expire early.
-    if let Some(own) = expires {
-        *own = own.zip(last_deadline(current)).map(|(own, others)| own.max(others));
-    }
     Ok(limits.check_value(value.len())?)
 }

@@ -341,7 +341,7 @@ impl SerialOps {
                 write.expected = Some(Expected::Nothing);
             }
             let (stamp, mut merged) = (stamp.map_err(|it| self.store_error(target, &it))?, Ok(()));
-            if let Some(function) = target.table.serial_merger() {
+            if let Some(function) = target.table.validator() {
                 let (merger, limits) = ((&self.merger, function), &self.env.options().limits);
                 let merging = merge_into(&mut write, &plan.state.values, merger, limits);
                 let merging = self.merger.within(&target.table.def, job.deadline, merging);

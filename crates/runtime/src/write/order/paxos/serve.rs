@@ -210,11 +210,10 @@ impl SerialOps {
         let reply = write_reply(command, applied.then_some(after.stamp), existed);
         // The client has not seen what its value was merged with, so it must not replace that.
         let is_blind_put = command.context.is_none() && command.value().is_some();
-        let (after, context) =
-            match is_blind_put && existed && target.table.serial_merger().is_some() {
-                true => (State::replaced(after.stamp), Context::default()),
-                false => (after, context),
-            };
+        let (after, context) = match is_blind_put && existed && target.table.validator().is_some() {
+            true => (State::replaced(after.stamp), Context::default()),
+            false => (after, context),
+        };
         Ok(Some(ValueReply { context: seal(&after, None, &context), ..reply }))
     }
 }
