@@ -9,11 +9,16 @@ use crate::sockets::http;
 /// Sends a request (see [`http`]) and parses the reply. An empty reply is `null`.
 ///
 /// # Errors
-/// The request fails or its status is not 2xx.
+/// The request fails, other than by a false condition or a refused decrement.
 pub fn rest(node: &Node, request: &str, body: &str) -> Result<Value> {
     let (status, _, reply) =
         http(&node.rest, &format!("{request}\r\nAccept: application/json"), body)?;
-    ensure!((200..300).contains(&status), "{request} at {}: {status} {reply}", node.name);
+    let is_refusal = status == 409 && reply.starts_with(r#"{"applied":false"#);
+    ensure!(
+        (200..300).contains(&status) || is_refusal,
+        "{request} at {}: {status} {reply}",
+        node.name
+    );
     Ok(if reply.is_empty() { Value::Null } else { serde_json::from_str(&reply)? })
 }
 

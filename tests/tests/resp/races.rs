@@ -257,9 +257,10 @@ fn a_block_of_one_command_is_one_step(clients: &mut [Client]) {
         assert!(all_equal(values.items()[0].items()), "{values:?}");
         assert_ne!(client.tell("MULTI;EXISTS east west;EXEC").items(), [Integer(1)]);
     });
+    // The serial levels cannot write two keys in one step, so they write neither.
     let serial =
         "SELECT redis.plain;CONSISTENCY SERIAL;MULTI;MSET east 1 west 2;EXEC;MGET east west";
-    assert_eq!(words(&clients[0].tell(serial)), "1 2");
+    assert_eq!(words(&clients[0].tell(serial)), "$-1 $-1");
 }
 
 fn a_block_that_watches_another_table_reads_one_state(clients: &mut [Client]) {

@@ -65,13 +65,13 @@ pub(super) fn outcome(response: &Message, answer: Answer) -> Outcome {
     let has_error = |body: &[u8]| body.windows(4).any(|it| it == b"MER-");
     if answer == Answer::Json && code == ANSWERS[0] {
         return Outcome::Found(vec![false]);
-    } else if ANSWERS.contains(&code) || status == "412" {
+    } else if ANSWERS.contains(&code) || status == "412" || status == "409" && code.is_empty() {
         return Outcome::Unmet;
     } else if !status.starts_with(['2', '3']) {
         return Outcome::error(code.as_bytes(), &format!("HTTP {status}"));
     }
     match answer {
-        // Items and batches report a condition that did not hold with the status 200.
+        // The previous release reports a failed condition of items and batches with the status 200.
         Answer::Applied => Outcome::applied(json(response).is_none_or(|it| it["applied"] != false)),
         Answer::Results if response.body().is_none_or(has_error) => Outcome::Partial,
         Answer::Json => found(response).map_or(Outcome::Done, Outcome::Found),

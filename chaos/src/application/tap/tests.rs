@@ -121,7 +121,7 @@ fn rest_responses_are_matched_with_their_requests() {
             "HTTP/1.1 412 \nContent-Length: 0\n\n",
         ),
         turn(&post("won"), "HTTP/1.1 200 OK\nContent-Length: 16\n\n{\"applied\":true}"),
-        turn(&post("lost"), "HTTP/1.1 200 OK\nContent-Length: 17\n\n{\"applied\":false}"),
+        turn(&post("lost"), "HTTP/1.1 409 \nContent-Length: 17\n\n{\"applied\":false}"),
         turn(
             "POST /v1/tables HTTP/1.1\n\n",
             "HTTP/1.1 504 \nMeridian-Error: MER-2002\nContent-Length: 0\n\n",

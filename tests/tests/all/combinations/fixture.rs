@@ -40,7 +40,7 @@ impl Fixture {
         let cluster = Cluster::start_with(TOPOLOGY, SETTINGS).await?;
         let node = cluster.nodes()?.into_iter().find(|it| it.name == "us-1").unwrap();
         for policy in Policy::ALL {
-            for table in Table::ALL.into_iter().filter(|it| it.exists_with(policy)) {
+            for table in Table::ALL {
                 create(&cluster, &node, policy, table).await?;
             }
         }
@@ -91,7 +91,6 @@ async fn create(
     arguments.extend((table.is_sorted() && !is_typed).then_some("--sort-key"));
     let keeps = policy == "lww" && table.has_default_ttl();
     arguments.extend(keeps.then_some("--set=keep_discarded=1h"));
-    arguments.extend((table == Table::Validated).then_some("--set=validate=true"));
     cluster.meridian(&arguments)?;
     let run = |op, key: u64| {
         let key = key.to_string();

@@ -2,7 +2,7 @@
 //! it is serial.
 
 use super::operation::{Answer, Collection, DONE, If, Op, Siblings, Ttl, sorted};
-use super::refusals::{SIBLINGS, WRONG_TYPE};
+use super::refusals::{INVALID_ARGUMENT, SIBLINGS, WRONG_TYPE};
 use super::setting::{Policy, Protocol};
 
 /// An answer, or the code of an error that changes nothing.
@@ -35,7 +35,6 @@ struct Key {
 pub(super) struct Model {
     policy: Policy,
     default_hours: Option<u64>,
-    validates: bool,
     keys: [Key; 2],
     step: u32,
     /// The first key when its version or context was read.
@@ -45,18 +44,9 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn new(policy: Policy, default_hours: Option<u64>, validates: bool) -> Self {
+    pub(super) fn new(policy: Policy, default_hours: Option<u64>) -> Self {
         let (keys, seen) = Default::default();
-        Self {
-            policy,
-            default_hours,
-            validates,
-            keys,
-            step: 0,
-            seen,
-            protocol: Protocol::Rest,
-            serial: false,
-        }
+        Self { policy, default_hours, keys, step: 0, seen, protocol: Protocol::Rest, serial: false }
     }
 
     pub(super) fn run(&mut self, op: Op, protocol: Protocol, serial: bool) -> Expected {
@@ -241,8 +231,15 @@ impl Model {
             Ttl::Keep => self.only_ttl(key)?,
             _ => hours(ttl).or(self.default_hours),
         };
-        let has_siblings = matches!(self.policy, Policy::Siblings | Policy::Merge)
-            && (!self.serial || self.validates);
+        let has_siblings =
+            self.policy == Policy::Merge || self.policy == Policy::Siblings && !self.serial;
+        let replaces = value.is_none() || matches!(condition, If::Context | If::Version);
+        let outlives =
+            |(_, own): &(u64, Option<u64>)| own.is_some() != hours.is_some() || *own > hours;
+        // A round stores one merged value, which has one deadline.
+        if self.serial && has_siblings && !replaces && self.visible(key).iter().any(outlives) {
+            return Err(INVALID_ARGUMENT);
+        }
         let key = &mut self.keys[key];
         key.collection = None;
         key.entries.retain(|entry| match condition {

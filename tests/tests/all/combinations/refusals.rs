@@ -7,7 +7,7 @@ use super::operation::Collection::{Bounded, List, Stream};
 use super::operation::Op::{self, *};
 use super::setting::{Policy, is_quorum, is_serial};
 
-const INVALID_ARGUMENT: &str = "MER-1001";
+pub(super) const INVALID_ARGUMENT: &str = "MER-1001";
 const LEVEL_REFUSED: &str = "MER-1006";
 pub(super) const SIBLINGS: &str = "MER-1007";
 pub(super) const WRONG_TYPE: &str = "MER-1010";

@@ -10,7 +10,7 @@ use super::refusals::{AFTER_TYPE_CHECK, RULES, refusal};
 use super::report::Mismatch;
 use super::resp::Resp;
 use super::rest::Rest;
-use super::scenarios::{Scenario, Step, Table};
+use super::scenarios::{Scenario, Step};
 use super::setting::{Policy, Protocol, Setting, is_serial};
 
 pub(super) struct Runner<'a> {
@@ -37,8 +37,7 @@ impl<'a> Runner<'a> {
             Protocol::Rest => Box::new(Rest::new(&node.rest, setting.session)),
             Protocol::Grpc => Box::new(Grpc::connect(&node.grpc, setting.session)),
         };
-        let (other, model) =
-            (Rest::new(&node.rest, false), Model::new(setting.policy, None, false));
+        let (other, model) = (Rest::new(&node.rest, false), Model::new(setting.policy, None));
         Self {
             fixture,
             setting,
@@ -62,7 +61,7 @@ impl<'a> Runner<'a> {
             Call { table: &table, keys: [&first, &second], level, write_ids: None, is_indexed };
         let write_ids = Some([self.fixture.write_id(), self.fixture.write_id()]);
         let default_ttl = scenario.table.has_default_ttl().then_some(DEFAULT_TTL_HOURS);
-        self.model = Model::new(policy, default_ttl, scenario.table == Table::Validated);
+        self.model = Model::new(policy, default_ttl);
         self.has_items = scenario.table.is_sorted() && policy != Policy::Typed;
         let mut first_attempt = None;
         for (index, &step) in scenario.steps.iter().enumerate() {
@@ -93,14 +92,22 @@ impl<'a> Runner<'a> {
             return false;
         }
         match op.inner() {
-            _ if refusal(op, self.setting.policy, call.level).is_none() => true,
+            _ if self.refusal(op, call.level).is_none() => true,
             Op::GetContext | Op::GetVersion => self.step(op, Call { level: Level::All, ..call }),
             _ => op.is_read() || self.prepare(op, call),
         }
     }
 
+    fn refusal(&self, op: Op, level: Level) -> Option<usize> {
+        let op = match (op, self.setting.protocol) {
+            (Op::Batch(values, ttl), Protocol::Resp) => Op::AtomicBatch(values, ttl),
+            _ => op,
+        };
+        refusal(op, self.setting.policy, level)
+    }
+
     fn expect(&mut self, op: Op, level: Level) -> Expected {
-        match refusal(op, self.setting.policy, level) {
+        match self.refusal(op, level) {
             Some(rule @ AFTER_TYPE_CHECK) => {
                 self.model.clone().run(op, self.setting.protocol, false).and(Err(RULES[rule].code))
             }

@@ -35,11 +35,10 @@ pub(super) enum Table {
     SortedDefaultTtl,
     Indexed,
     SortedIndexed,
-    Validated,
 }
 
 impl Table {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Plain,
         Self::DefaultTtl,
         Self::Scanned,
@@ -47,12 +46,7 @@ impl Table {
         Self::SortedDefaultTtl,
         Self::Indexed,
         Self::SortedIndexed,
-        Self::Validated,
     ];
-
-    pub(super) fn exists_with(self, policy: Policy) -> bool {
-        self != Self::Validated || policy == Policy::Merge
-    }
 
     pub(super) fn is_indexed(self) -> bool {
         matches!(self, Self::Indexed | Self::SortedIndexed)
@@ -153,9 +147,9 @@ fn values() -> Vec<Scenario> {
         ops(
             "batch",
             &[
-                Batch([Some(1), Some(2)], Unset),
+                Batch([Some(1), Some(2)], Hours(1)),
                 MultiGet,
-                Batch([None, Some(3)], Hours(1)),
+                Batch([None, Some(3)], Hours(2)),
                 Batch([None, None], Unset),
             ],
         ),
@@ -164,7 +158,7 @@ fn values() -> Vec<Scenario> {
             &[AtomicBatch([Some(1), Some(2)], Hours(1)), AtomicBatch([None, Some(3)], Unset)],
         ),
         ops(
-            "validated",
+            "merged deadlines",
             &[
                 Put(2, Hours(1), Always),
                 Put(1, Hours(2), Always),
@@ -172,7 +166,6 @@ fn values() -> Vec<Scenario> {
                 Put(0, Unset, Context),
             ],
         )
-        .on(Table::Validated)
         .only(|it| it.policy == Policy::Merge),
         ops("scan", &[Scan]).on(Table::Scanned),
         steps("rename", &[Other(Batch([Some(1), Some(2)], Hours(1))), Run(Rename)]).only(is_resp),

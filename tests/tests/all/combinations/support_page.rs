@@ -33,7 +33,7 @@ A refused request changes nothing. If several rules apply, the first gives the [
 const OTHER_LIMITS: &str = "
 A key's contents can also cause an error: `wrong_type`, which precedes the last rule, or `siblings` if the operation needs a single value or TTL.
 A put that keeps the TTL of an item with siblings takes the longest, and a touch changes all of them.
-At the serial levels a collection can be replaced or deleted, also by a past deadline, but another touch or a `WATCH` of it gives `wrong_type`.
+At the serial levels a collection can be replaced or deleted, also by a past deadline, but another touch or a `WATCH` of it gives `wrong_type`. In the Redis protocol, every batch is atomic.
 Tables with a write-behind [L2 cache](../l2-cache.md) have further rules.
 ";
 
@@ -49,8 +49,8 @@ fn row(op: Op) -> (u8, &'static str) {
         Delete(If::Absent | If::Present) => (6, "Delete if absent or present"),
         Delete(_) => (5, "Delete, delete if unchanged"),
         Touch(_) => (7, "Touch, `EXPIRE`, `PERSIST`"),
-        Batch(..) => (8, "Batch, `MSET`"),
-        AtomicBatch(..) | Commit(..) => (9, "Atomic batch, `MULTI` of `SET` and `DEL`"),
+        Batch(..) => (8, "Batch"),
+        AtomicBatch(..) | Commit(..) => (9, "Atomic batch, `MSET`, `MULTI` of `SET` and `DEL`"),
         Increment(_) => (10, "Increment a counter"),
         Elements(Stream) | Count(Stream) => (17, "Read a [stream](../redis-streams.md)"),
         Add(Stream, ..) | Remove(Stream, _) | CreateGroup | ReadGroup | Acknowledge(_) => {

@@ -143,8 +143,8 @@ async fn execute(
 }
 
 /// Whether a command by itself reads or writes its keys at different moments, where a transaction
-/// could use one. The serial levels have no transactions of several keys, and only a typed table
-/// has any that read.
+/// could use one. Only a typed table has transactions that read. The serial levels have none of
+/// several keys, so they refuse such a write.
 pub(crate) fn takes_steps(db: Db<'_>, plan: &Plan) -> bool {
     let mut count = usize::from(plan.has(Flags::OTHER_KEYS));
     plan.each_key(|_| count += 1);
@@ -158,8 +158,8 @@ pub(crate) fn takes_steps(db: Db<'_>, plan: &Plan) -> bool {
         _ if is_read && db.level == ConsistencyLevel::Any => false,
         Support::Programs if is_read && plan.has(Flags::OTHER_KEYS) => true,
         Support::Programs => (is_read || is_split) && !db.is_one_slot(&plan.keys()),
-        Support::Versions => is_split && plan.writes(),
-        Support::Serial | Support::Requests => false,
+        Support::Versions | Support::Serial => is_split && plan.writes(),
+        Support::Requests => false,
     }
 }
 

@@ -106,4 +106,8 @@ impl Endpoint for v1::CommitBatchRequest {
         let refusal = BoundedRefusal::of(done.refusal);
         BatchResult { applied: done.applied, failed: done.failed, refusal }
     }
+
+    fn is_refused(reply: &BatchResult) -> bool {
+        !reply.applied
+    }
 }

@@ -113,4 +113,8 @@ impl Endpoint for v1::AddBoundedRequest {
         let refusal = BoundedRefusal::of(done.refusal);
         BoundedResult { applied: refusal.is_none(), refusal, state: (&done).into() }
     }
+
+    fn is_refused(reply: &BoundedResult) -> bool {
+        !reply.applied
+    }
 }

@@ -257,4 +257,8 @@ impl Endpoint for v1::WriteItemsRequest {
     fn reply(done: v1::WriteItemsResponse) -> ItemsWritten {
         ItemsWritten { applied: done.applied, failed: done.failed }
     }
+
+    fn is_refused(reply: &ItemsWritten) -> bool {
+        !reply.applied
+    }
 }

@@ -11,7 +11,7 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -26,7 +26,7 @@ use super::extract::{Call, Refusal};
 use super::kv::{JsonValue, with_id, with_merge_fault, with_partial_context, with_session};
 use super::parameters::WRITE_ID;
 use super::problem::invalid;
-use super::route::Route;
+use super::route::{Content, Route};
 use crate::front::DataRequest;
 pub(super) use items::Item;
 
@@ -44,14 +44,22 @@ trait Endpoint: DataRequest {
     fn parse(call: &Call, body: &Body) -> Result<Self, Refusal>;
 
     fn reply(response: Self::Response) -> Self::Reply;
+
+    /// Whether a condition failed or a decrement was refused.
+    fn is_refused(_reply: &Self::Reply) -> bool {
+        false
+    }
 }
 
 fn route<E: Endpoint>(path: &'static str, name: &'static str, summary: &'static str) -> Route {
     let method = if E::WRITES { Method::POST } else { Method::GET };
-    Route::new(method, path, handle::<E>, name, summary)
-        .of_data()
-        .with(E::WRITES.then_some(WRITE_ID).as_slice())
-        .returns::<E::Reply>()
+    let route = Route::new(method, path, handle::<E>, name, summary).of_data();
+    let route = route.returns::<E::Reply>();
+    if !E::WRITES {
+        return route;
+    }
+    let refused = "A condition failed or a decrement was refused, so nothing was written";
+    route.with(&[WRITE_ID]).reply(409, refused, Some(Content::json::<E::Reply>()))
 }
 
 async fn handle<E: Endpoint>(
@@ -63,7 +71,8 @@ async fn handle<E: Endpoint>(
         let (request, session) = (E::parse(&call, &body?)?, call.session.clone());
         let done = desk.front.data(&call.caller, call.context, session, request).await?;
         let reply = E::reply(E::response_of(done.response)?);
-        let response = with_session(Json(reply).into_response(), done.session);
+        let status = if E::is_refused(&reply) { StatusCode::CONFLICT } else { StatusCode::OK };
+        let response = with_session((status, Json(reply)).into_response(), done.session);
         Ok::<_, Refusal>(with_merge_fault(response, done.merge_failure))
     };
     let response = with_partial_context(pin!(serve.map(IntoResponse::into_response))).await;

@@ -21,7 +21,7 @@ const WRITES: &str = r#"
 200 POST @ {"writes":[{"sort_key":"b2","touch":true,"expires":4102444800000}]}
 200 GET @?equals=b2 => {"items":[{"values":[{"value":"3","expires":4102444800000}]}]}
 200 GET @?equals=%FF => {"items":[{"sort_key":{"base64":"/w=="}}]}
-200 POST @ {"writes":[{"sort_key":"c","put":"5"},{"sort_key":"a","condition":"absent"}]} => {"applied":false,"failed":[1]}
+409 POST @ {"writes":[{"sort_key":"c","put":"5"},{"sort_key":"a","condition":"absent"}]} => {"applied":false,"failed":[1]}
 200 POST @ {"writes":[{"delete_range":{"prefix":"b"}}]}
 200 GET @ => {"items":[{"sort_key":"a"},{"values":[{"value":"4"}]}]}
 200 GET /v1/kv/app/items?values=true => {"rows":[{"key":"p/1"}]}
@@ -33,8 +33,8 @@ const WRITES: &str = r#"
 404 GET /v1/items/app/missing/p
 200 GET /v1/bounded-counters/app/typed/tea => {"exists":false}
 200 POST /v1/bounded-counters/app/typed/tea {"amount":10,"bound":-2} => {"applied":true,"refusal":null,"value":8}
-200 POST /v1/bounded-counters/app/typed/tea {"amount":-11} => {"applied":false,"refusal":"sold_out","value":8}
-200 POST /v1/batches {"steps":[{"table":"app.items","key":"o","item":{"sort_key":"a","put":"1"}},{"table":"app.typed","key":"tea","add":-11}]} => {"applied":false,"failed":[1],"refusal":"sold_out"}
+409 POST /v1/bounded-counters/app/typed/tea {"amount":-11} => {"applied":false,"refusal":"sold_out","value":8}
+409 POST /v1/batches {"steps":[{"table":"app.items","key":"o","item":{"sort_key":"a","put":"1"}},{"table":"app.typed","key":"tea","add":-11}]} => {"applied":false,"failed":[1],"refusal":"sold_out"}
 400 POST /v1/batches?ttl=1h {"steps":[{"table":"app.typed","key":"k","put":"v"}]}
 400 POST /v1/bounded-counters/app/typed/tea {"amount":1,"bound":0}
 200 GET /v1/bounded-counters/app/typed/tea => {"value":8,"bound":-2,"available":10,"shares":{"local":10}}
