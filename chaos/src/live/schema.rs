@@ -99,8 +99,12 @@ impl Experiment {
         for name in self.tables.iter().map(|table| &table.name).chain([&self.probes]) {
             let mut result = Ok(());
             for node in &self.nodes {
-                let drop =
-                    ChangeTable { name: name.clone(), change: TableChange::Drop, if_exists: true };
+                let drop = ChangeTable {
+                    name: name.clone(),
+                    change: TableChange::Drop,
+                    if_exists: true,
+                    force: false,
+                };
                 let dropped = node.setup.change_table(drop).await;
                 result = dropped.map(|_| ()).map_err(node.failed(format!("drop table {name}")));
                 if result.is_ok() {

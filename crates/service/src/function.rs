@@ -19,9 +19,16 @@ pub enum MergeFunctions {
         name: String,
         /// A prefix of the module id. Empty selects the newest module.
         module: String,
+        /// Needed if a table uses the function, because nodes do not try the module on its data.
+        force: bool,
     },
-    /// Reactivates the previous module of the named function.
-    Rollback(String),
+    /// Reactivates the previous module of a function.
+    Rollback {
+        /// The function's name.
+        name: String,
+        /// As for a promotion.
+        force: bool,
+    },
 }
 
 /// Registers a merge module. A function's first module becomes active immediately; later modules

@@ -128,6 +128,7 @@ pub struct TouchOutcome {
 
 /// The results of a batch.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[must_use = "single writes may have failed"]
 pub struct BatchOutcome {
     /// One result per write, in request order.
     pub results: Vec<Result<PutOutcome, RequestError>>,

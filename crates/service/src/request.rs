@@ -441,6 +441,8 @@ pub struct ChangeTable {
     pub change: TableChange,
     /// Succeed if the table does not exist.
     pub if_exists: bool,
+    /// Needed to replace one merge function by another, which nodes do not try on the data.
+    pub force: bool,
 }
 
 /// The change to apply to a table.

@@ -115,7 +115,8 @@ async fn the_limits_of_a_function_outlast_a_new_version_and_a_restart() -> Resul
     put_siblings(&node, "data/key", &"a".repeat(30_000))?;
     assert_eq!(fault(&node, "data/key")?, None);
     let low = ["merge", "limits", "first", "--fuel-per-byte", "10", "--min-fuel-millions", "2"];
-    cluster.meridian(&low)?;
+    assert!(cluster.meridian(&low).unwrap_err().to_string().contains("would break keys"));
+    cluster.meridian(&[&low[..], &["--force"]].concat())?;
     register(&cluster, 2)?;
     cluster.meridian(&["merge", "promote", "first"])?;
     cluster.restart().await?;

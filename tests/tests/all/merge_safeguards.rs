@@ -71,11 +71,69 @@ async fn a_write_that_would_break_its_key_is_refused() -> Result<()> {
     site.succeeds("table create app.drafts --policy merge:yjs");
     assert!(site.refusal("table alter app.drafts --ttl 1h").is_some());
     assert_eq!(site.put("drafts/a?ttl=1h", HELLO).0, 204);
-    let (status, why) = site.put("drafts/a?ttl=2h", OTHER);
-    assert!(status == 400 && why.contains("a part of a shared document"), "{why}");
+    for path in ["drafts/a?ttl=2h", "drafts/a"] {
+        let (status, why) = site.put(path, OTHER);
+        assert!(status == 400 && why.contains("a part of a shared document"), "{path}: {why}");
+    }
     for update in [HELLO, OTHER] {
         assert_eq!(site.put("drafts/b?expires=9999999999999", update).0, 204);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_undoes_no_merged_write_by_accident() -> Result<()> {
+    let site = Site::start().await?;
+    site.succeeds("table create app.drafts --policy merge:yjs");
+    site.put("drafts/a", HELLO);
+    let context = site.cluster.meridian(&["get", "app.drafts", "a"])?["context"].take();
+    let with_context = format!("drafts/a\r\nMeridian-Context: {}", context.as_str().unwrap());
+    let (status, why) = site.put(&with_context, OTHER);
+    assert!(status == 400 && why.contains("replace the whole shared document"), "{why}");
+
+    site.succeeds("table create app.tags --policy merge:union-json");
+    for tags in ["[1]", "[2]"] {
+        assert_eq!(site.put("tags/k?consistency=SERIAL", tags).0, 204);
+    }
+    assert_eq!(site.get("tags/k?consistency=SERIAL"), "[1,2]");
+    site.put("tags/brief?ttl=1h", "[1]");
+    for path in ["tags/k?consistency=SERIAL&ttl=1h", "tags/brief?consistency=SERIAL"] {
+        assert!(site.put(path, "[3]").1.contains("another lifetime"), "{path}");
+    }
+
+    for _ in 0..2 {
+        site.put("tags/equal", "[2,1]");
+    }
+    let export = site.cluster.folder().join("export").display().to_string();
+    site.succeeds(&format!("export app.tags {export}"));
+    site.succeeds(&format!("import {export} --table app.copy --create-table lww"));
+    assert_eq!([site.get("tags/equal"), site.get("copy/equal")], ["[2,1]"; 2]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_cannot_merge_with_the_stored_ones_is_refused() -> Result<()> {
+    let site = Site::start().await?;
+    site.succeeds(&format!("merge register best {}", site.file("best.json", r#"{"n": "max"}"#)));
+    site.succeeds("table create app.scores --policy merge:best");
+    assert_eq!([r#"{"n":7}"#, r#"{"n":12}"#].map(|it| site.put("scores/ann", it).0), [204; 2]);
+    let (status, why) = site.put("scores/ann", r#"{"n":"n/a"}"#);
+    assert!(status == 400 && why.contains("other text"), "{why}");
+    assert_eq!(site.get("scores/ann"), r#"{"n":12}"#);
+
+    site.succeeds("table create app.games --policy merge:best --sort-key");
+    site.succeeds(r#"item put app.games ann 1 {"n":7}"#);
+    let other_kind = r#"item put app.games ann 1 {"n":"n/a"}"#;
+    assert!(site.refusal(other_kind).unwrap().contains("other text"));
+    site.succeeds("item delete app.games ann --all");
+    site.succeeds(other_kind);
+
+    site.succeeds("table create app.old --policy lww");
+    site.put("old/bob", "no JSON");
+    let export = site.cluster.folder().join("export").display().to_string();
+    site.succeeds(&format!("export app.old {export}"));
+    let refusal = site.refusal(&format!("import {export} --table app.scores")).unwrap();
+    assert!(refusal.contains("refuses the value of `bob`"), "{refusal}");
     Ok(())
 }
 
@@ -110,6 +168,9 @@ async fn a_function_that_fails_its_check_is_not_registered() -> Result<()> {
         let refusal = site.refusal(&format!("merge register wrong {file} --cases 20")).unwrap();
         assert!(refusal.contains(cause) && refusal.contains("nothing was registered"), "{refusal}");
     }
+    let untested = site.file("untested.js", "export const merge = (all) => all[0];");
+    let refusal = site.refusal(&format!("merge register wrong {untested} --as lattice")).unwrap();
+    assert!(refusal.contains("nothing was registered"), "{refusal}");
     Ok(())
 }
 
@@ -121,18 +182,33 @@ async fn a_version_that_would_break_keys_is_activated_only_by_force() -> Result<
         site.succeeds(&format!("merge register card {file}"));
     };
     register(r#"["size"]"#);
-    site.succeeds("table create app.cards --policy merge:card");
+    site.succeeds("table create app.cards --policy merge:card --on-merge-error error");
     site.put("cards/card-7", r#"{"size":1}"#);
     register(r#"["size", "due"]"#);
     site.succeeds("merge promote card");
     site.put("cards/card-7", r#"{"due":5}"#);
     register(r#"["due"]"#);
-    for command in ["merge rollback card", "merge promote card"] {
+    for (request, body) in [
+        ("POST /v1/merge-functions", r#"{"rollback":"card"}"#),
+        ("PATCH /v1/tables/app.cards", r#"{"merge":{"function":"union-json"}}"#),
+    ] {
+        let (status, _, why) = http(&site.node.rest, request, body)?;
+        assert!(status == 400 && why.contains("force"), "{why}");
+    }
+    for command in
+        ["merge rollback card", "merge promote card", "table alter app.cards --merge union-json"]
+    {
         let refusal = site.refusal(command).unwrap();
         assert!(refusal.contains("card-7") && refusal.contains("--force"), "{refusal}");
         assert_eq!(site.get("cards/card-7"), r#"{"due":5,"size":1}"#);
     }
+    let declare = "table create app.cards --if-not-exists --policy merge:card --on-merge-error";
+    assert!(site.refusal(&format!("{declare} lww")).unwrap().contains("fallback error, not lww"));
+    for function in ["deep-merge-json", "card"] {
+        site.succeeds(&format!("table alter app.cards --merge {function}"));
+    }
+    site.succeeds(&format!("{declare} error"));
     site.succeeds("merge rollback card --force");
-    assert_eq!(site.get("cards/card-7"), r#"{"due":5} {"size":1}"#);
+    assert!(site.refusal("get app.cards card-7").unwrap().contains("invalid due"));
     Ok(())
 }

@@ -142,8 +142,12 @@ fn grpc_commands_of_lists_are_noted() {
 fn grpc_changes_that_empty_a_table_are_noted() {
     use v1::change_table_request::Change;
     let emptied = |change| {
-        let request =
-            v1::ChangeTableRequest { name: "a.t".into(), change: Some(change), if_exists: false };
+        let request = v1::ChangeTableRequest {
+            name: "a.t".into(),
+            change: Some(change),
+            if_exists: false,
+            force: false,
+        };
         grpc_requests::emptied(Some(&request.encode_to_vec()))
     };
     for change in [Change::Truncate(Default::default()), Change::Drop(Default::default())] {

@@ -164,8 +164,8 @@ impl IntoRequest for v1::ChangeTableRequest {
             Some(Change::Drop(_)) => TableChange::Drop,
             None => return Err(invalid("change", "the field is required".to_owned())),
         };
-        let (name, if_exists) = (table(&self.name)?, self.if_exists);
-        Ok(Request::ChangeTable(ChangeTable { name, change, if_exists }))
+        let (name, if_exists, force) = (table(&self.name)?, self.if_exists, self.force);
+        Ok(Request::ChangeTable(ChangeTable { name, change, if_exists, force }))
     }
 }
 
@@ -182,7 +182,7 @@ fn edit(edit: v1::TableEdit) -> Result<TableEdit, RequestError> {
 }
 
 impl From<ChangeTable> for v1::ChangeTableRequest {
-    fn from(ChangeTable { name, change, if_exists }: ChangeTable) -> Self {
+    fn from(ChangeTable { name, change, if_exists, force }: ChangeTable) -> Self {
         let change = match change {
             TableChange::Alter(edits) => {
                 Change::Alter(v1::TableEdits { edits: edits.into_iter().map(Into::into).collect() })
@@ -190,7 +190,7 @@ impl From<ChangeTable> for v1::ChangeTableRequest {
             TableChange::Truncate => Change::Truncate(v1::Emptied {}),
             TableChange::Drop => Change::Drop(v1::Emptied {}),
         };
-        Self { name: name.into(), change: Some(change), if_exists }
+        Self { name: name.into(), change: Some(change), if_exists, force }
     }
 }
 

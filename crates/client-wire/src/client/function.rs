@@ -48,24 +48,24 @@ impl IntoRequest for v1::MergeFunctionsRequest {
             None => MergeFunctions::List,
             Some(Step::Register(register)) => MergeFunctions::Register(register.into()),
             Some(Step::Promote(v1::PromoteModule { name, module })) => {
-                MergeFunctions::Promote { name, module }
+                MergeFunctions::Promote { name, module, force: self.force }
             }
-            Some(Step::Rollback(name)) => MergeFunctions::Rollback(name),
+            Some(Step::Rollback(name)) => MergeFunctions::Rollback { name, force: self.force },
         }))
     }
 }
 
 impl From<MergeFunctions> for v1::MergeFunctionsRequest {
     fn from(functions: MergeFunctions) -> Self {
-        let step = match functions {
-            MergeFunctions::List => None,
-            MergeFunctions::Register(register) => Some(Step::Register(register.into())),
-            MergeFunctions::Promote { name, module } => {
-                Some(Step::Promote(v1::PromoteModule { name, module }))
+        let (step, force) = match functions {
+            MergeFunctions::List => (None, false),
+            MergeFunctions::Register(register) => (Some(Step::Register(register.into())), false),
+            MergeFunctions::Promote { name, module, force } => {
+                (Some(Step::Promote(v1::PromoteModule { name, module })), force)
             }
-            MergeFunctions::Rollback(name) => Some(Step::Rollback(name)),
+            MergeFunctions::Rollback { name, force } => (Some(Step::Rollback(name)), force),
         };
-        Self { step }
+        Self { step, force }
     }
 }
 

@@ -237,7 +237,7 @@ fn changes_of_a_table_come_back() {
         TableEdit::Merge(Some(merge)),
     ];
     for change in [TableChange::Alter(edits), TableChange::Truncate, TableChange::Drop] {
-        let change = ChangeTable { name: table(), change, if_exists: true };
+        let change = ChangeTable { name: table(), change, if_exists: true, force: false };
         let back = v1::ChangeTableRequest::from(change.clone()).into_request(&DEFAULTS);
         assert_eq!(back, Ok(Request::ChangeTable(change)));
     }

@@ -4468,7 +4468,10 @@ type ChangeTableRequest struct {
 	//	*ChangeTableRequest_Drop
 	Change isChangeTableRequest_Change `protobuf_oneof:"change"`
 	// Succeed if the table does not exist.
-	IfExists      bool `protobuf:"varint,5,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
+	IfExists bool `protobuf:"varint,5,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
+	// Needed to replace one merge function by another. Unlike the CLI, a node does not first try the
+	// new function on the stored data.
+	Force         bool `protobuf:"varint,6,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4547,6 +4550,13 @@ func (x *ChangeTableRequest) GetDrop() *Emptied {
 func (x *ChangeTableRequest) GetIfExists() bool {
 	if x != nil {
 		return x.IfExists
+	}
+	return false
+}
+
+func (x *ChangeTableRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -8587,13 +8597,14 @@ const file_meridian_v1_client_proto_rawDesc = "" +
 	"\x12CreateTableRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\aoptions\x18\x02 \x01(\v2\x19.meridian.v1.TableOptionsR\aoptions\x12\"\n" +
-	"\rif_not_exists\x18\x03 \x01(\bR\vifNotExists\"\xe0\x01\n" +
+	"\rif_not_exists\x18\x03 \x01(\bR\vifNotExists\"\xf6\x01\n" +
 	"\x12ChangeTableRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x05alter\x18\x02 \x01(\v2\x17.meridian.v1.TableEditsH\x00R\x05alter\x122\n" +
 	"\btruncate\x18\x03 \x01(\v2\x14.meridian.v1.EmptiedH\x00R\btruncate\x12*\n" +
 	"\x04drop\x18\x04 \x01(\v2\x14.meridian.v1.EmptiedH\x00R\x04drop\x12\x1b\n" +
-	"\tif_exists\x18\x05 \x01(\bR\bifExistsB\b\n" +
+	"\tif_exists\x18\x05 \x01(\bR\bifExists\x12\x14\n" +
+	"\x05force\x18\x06 \x01(\bR\x05forceB\b\n" +
 	"\x06change\"\t\n" +
 	"\aEmptied\":\n" +
 	"\n" +

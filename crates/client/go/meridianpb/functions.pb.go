@@ -135,7 +135,10 @@ type MergeFunctionsRequest struct {
 	//	*MergeFunctionsRequest_Register
 	//	*MergeFunctionsRequest_Promote
 	//	*MergeFunctionsRequest_Rollback
-	Step          isMergeFunctionsRequest_Step `protobuf_oneof:"step"`
+	Step isMergeFunctionsRequest_Step `protobuf_oneof:"step"`
+	// A promotion or rollback needs this if a table uses the function. Unlike the CLI, a node does not
+	// first try the module on the stored data.
+	Force         bool `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -202,6 +205,13 @@ func (x *MergeFunctionsRequest) GetRollback() string {
 		}
 	}
 	return ""
+}
+
+func (x *MergeFunctionsRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type isMergeFunctionsRequest_Step interface {
@@ -620,11 +630,12 @@ var File_meridian_v1_functions_proto protoreflect.FileDescriptor
 
 const file_meridian_v1_functions_proto_rawDesc = "" +
 	"\n" +
-	"\x1bmeridian/v1/functions.proto\x12\vmeridian.v1\"\xb0\x01\n" +
+	"\x1bmeridian/v1/functions.proto\x12\vmeridian.v1\"\xc6\x01\n" +
 	"\x15MergeFunctionsRequest\x129\n" +
 	"\bregister\x18\x01 \x01(\v2\x1b.meridian.v1.RegisterModuleH\x00R\bregister\x126\n" +
 	"\apromote\x18\x02 \x01(\v2\x1a.meridian.v1.PromoteModuleH\x00R\apromote\x12\x1c\n" +
-	"\brollback\x18\x03 \x01(\tH\x00R\brollbackB\x06\n" +
+	"\brollback\x18\x03 \x01(\tH\x00R\brollback\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05forceB\x06\n" +
 	"\x04step\"\xdc\x01\n" +
 	"\x0eRegisterModule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +

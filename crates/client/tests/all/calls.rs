@@ -264,7 +264,7 @@ async fn every_write_has_a_name() {
     let cities = client.table("geo.cities").unwrap();
     cities.put("k", "v").await.unwrap();
     cities.delete("k").await.unwrap();
-    cities.batch(vec![item("a"), item("b")]).await.unwrap();
+    _ = cities.batch(vec![item("a"), item("b")]).await.unwrap();
     let mut ids = Vec::new();
     for (request, _) in node.asked() {
         match request {

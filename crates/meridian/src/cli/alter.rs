@@ -2,12 +2,13 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use meridian_service::{ChangeTable, Request, TableChange};
+use meridian_service::{ChangeTable, Outcome, Request, TableChange};
 use meridian_types::{Compaction, Compression, OnMergeFault, TableEdit, TableMerge, TableName};
 use serde_json::json;
 
 use super::confirm::confirm;
-use super::connect::{ConnectArgs, duration};
+use super::connect::{ConnectArgs, Session, duration};
+use super::merge::trial::TrialArgs;
 use super::output::{Failure, Output};
 use super::schema::{is_new, millis};
 use super::table_settings;
@@ -28,14 +29,12 @@ pub(super) struct AlterArgs {
     /// Merge function that combines siblings on reads, or `none` to return all siblings.
     #[arg(long)]
     merge: Option<String>,
-    /// Result of a read if the merge function fails: siblings, lww or error.
-    #[arg(
-        long = "on-merge-error",
-        value_name = "ACTION",
-        default_value = "siblings",
-        requires = "merge"
-    )]
-    on_merge_fault: OnMergeFault,
+    /// Result of a read if the merge function fails: siblings, lww or error. Default: what the
+    /// table has, or siblings.
+    #[arg(long = "on-merge-error", value_name = "ACTION", requires = "merge")]
+    on_merge_fault: Option<OnMergeFault>,
+    #[command(flatten)]
+    trial: TrialArgs,
     /// Table setting, such as block_size=16KiB. May be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = table_settings::setting)]
     set: Vec<(String, String)>,
@@ -83,35 +82,48 @@ fn lifetime(text: &str) -> Result<Lifetime, String> {
 }
 
 impl AlterArgs {
+    /// The table's new function, once that has passed its trial.
+    async fn merge(&self, session: &Session, output: Output) -> Result<Option<TableEdit>, Failure> {
+        let Some(function) = self.merge.clone() else { return Ok(None) };
+        if function == "none" {
+            return Ok(Some(TableEdit::Merge(None)));
+        }
+        let table =
+            session.ask(Request::DescribeTable(self.name.clone()), |outcome| match outcome {
+                Outcome::Table(view) => Some(view.def),
+                _ => None,
+            });
+        let table = table.await?;
+        self.trial.check_table(session, &table, &function, output).await?;
+        let present = table.options.merge.map(|it| it.on_fault);
+        let on_fault = self.on_merge_fault.or(present).unwrap_or_default();
+        Ok(Some(TableEdit::Merge(Some(TableMerge { function, on_fault }))))
+    }
+
     fn edits(&self) -> Vec<TableEdit> {
-        let on_fault = self.on_merge_fault;
-        let merge = self.merge.clone().map(|function| match function.as_str() {
-            "none" => TableEdit::Merge(None),
-            _ => TableEdit::Merge(Some(TableMerge { function, on_fault })),
-        });
         let edits = [
             self.ttl.map(|Lifetime(ttl)| TableEdit::DefaultTtl(ttl)),
             self.compression.map(TableEdit::Compression),
             self.compaction.map(TableEdit::Compaction),
-            merge,
         ];
         edits.into_iter().flatten().collect()
     }
 }
 
 pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure> {
-    let edits = args.edits();
-    if edits.is_empty() && args.set.is_empty() && args.reset.is_empty() {
+    let mut edits = args.edits();
+    if edits.is_empty() && args.merge.is_none() && args.set.is_empty() && args.reset.is_empty() {
         return Err(anyhow!("no changes specified; see `meridian table alter --help`").into());
     }
-    let AlterArgs { name, set, mut reset, connect, .. } = args;
+    let session = args.connect.open().await?;
+    edits.extend(args.merge(&session, output).await?);
+    let AlterArgs { name, set, mut reset, .. } = args;
     // With a reset, a node that is cut off refuses instead of trusting a catalog that may be stale.
     reset.extend(set.iter().map(|(name, _)| name.clone()));
-    let session = connect.open().await?;
     let mut changed = table_settings::alter(&session, &name, set, reset).await?;
     if !edits.is_empty() {
         let change = TableChange::Alter(edits);
-        let change = ChangeTable { name: name.clone(), change, if_exists: false };
+        let change = ChangeTable { name: name.clone(), change, if_exists: false, force: true };
         changed |= session.ask(Request::ChangeTable(change), is_new).await?;
     }
     report(&name, changed, "altered", output)
@@ -122,7 +134,8 @@ pub(super) async fn truncate(args: TruncateArgs, output: Output) -> Result<(), F
     if !yes {
         confirm("This deletes all rows of the table in every datacenter.", "table", name.as_str())?;
     }
-    let change = ChangeTable { name, change: TableChange::Truncate, if_exists: false };
+    let change =
+        ChangeTable { name, change: TableChange::Truncate, if_exists: false, force: false };
     ask(&connect, change, "truncated", output).await
 }
 
@@ -135,8 +148,13 @@ pub(super) async fn drop_table(args: DropArgs, output: Output) -> Result<(), Fai
             name.as_str(),
         )?;
     }
-    ask(&connect, ChangeTable { name, change: TableChange::Drop, if_exists }, "dropped", output)
-        .await
+    ask(
+        &connect,
+        ChangeTable { name, change: TableChange::Drop, if_exists, force: false },
+        "dropped",
+        output,
+    )
+    .await
 }
 
 async fn ask(

@@ -26,7 +26,7 @@ fn check_flush_mode(args: Args<'_>) -> Result<()> {
 }
 
 async fn truncate(db: Db<'_>, name: TableName) -> Replied {
-    let change = ChangeTable { name, change: TableChange::Truncate, if_exists: true };
+    let change = ChangeTable { name, change: TableChange::Truncate, if_exists: true, force: false };
     db.call(Request::ChangeTable(change)).await?;
     Ok(Reply::OK)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use meridian_service::RequestError;
-use meridian_types::{Catalog, KeyspaceDef, TableName, TableOptions};
+use meridian_types::{Catalog, KeyspaceDef, OnMergeFault, TableName, TableOptions};
 
 use crate::env::invalid;
 
@@ -34,6 +34,14 @@ impl Declaration<'_> {
             "with a sort key; declare that too, or choose another name".to_owned()
         } else if names_policy && has != wants {
             format!("with the policy {has}, not {wants}; declare {has}, or choose another name")
+        } else if let (Some(has), Some(wants)) = (&present.merge, &options.merge)
+            && ![has.on_fault, OnMergeFault::default()].contains(&wants.on_fault)
+        {
+            format!(
+                "with the merge fallback {}, not {}; change it with `meridian table alter`",
+                has.on_fault.name(),
+                wants.on_fault.name()
+            )
         } else if options.default_ttl_ms.is_some_and(|it| Some(it) != present.default_ttl_ms) {
             let [has, wants] = [&present, options].map(|it| ttl_text(it.default_ttl_ms));
             format!("with {has}, not {wants}; change it with `meridian table alter --ttl`")

@@ -63,17 +63,17 @@ impl FunctionAdmin {
         match request {
             MergeFunctions::List => {}
             MergeFunctions::Register(register) => self.register_module(context, register).await?,
-            MergeFunctions::Promote { name, module } => {
+            MergeFunctions::Promote { name, module, force } => {
                 let function = self.function(&name)?;
                 let module = chosen(&function, &module)?;
-                self.promote(context, &function, module).await?;
+                self.promote(context, &function, module, force).await?;
             }
-            MergeFunctions::Rollback(name) => {
+            MergeFunctions::Rollback { name, force } => {
                 let function = self.function(&name)?;
                 let before = function.active.before.clone().ok_or_else(|| {
                     invalid("function", format!("`{name}` has no previous module to roll back to"))
                 })?;
-                self.promote(context, &function, before).await?;
+                self.promote(context, &function, before, force).await?;
             }
         }
         Ok(Outcome::Functions(self.list_functions().await))
@@ -87,6 +87,12 @@ impl FunctionAdmin {
             .ok_or_else(|| invalid("function", format!("no function named `{name}` is registered")))
     }
 
+    fn is_used(&self, function: &str) -> bool {
+        let catalog = self.store.catalog();
+        let mut merges = catalog.tables().filter_map(|table| table.options.merge.as_ref());
+        merges.any(|merge| merge.function == function)
+    }
+
     /// Registers a module. It enters the catalog only after every reachable node has reproduced
     /// this node's results.
     async fn register_module(
@@ -98,10 +104,8 @@ impl FunctionAdmin {
         let own = &self.env.options().merge_functions;
         // A function that is older than a built-in of its name keeps that name.
         let is_builtin = builtin(&name).is_some_and(|builtin| {
-            let catalog = self.store.catalog();
-            let mut merges = catalog.tables().filter_map(|table| table.options.merge.as_ref());
-            let is_taken = builtin.is_reserved() || merges.any(|merge| merge.function == name);
-            is_taken && catalog.function(&name).is_none()
+            let is_taken = builtin.is_reserved() || self.is_used(&name);
+            is_taken && self.store.catalog().function(&name).is_none()
         });
         if is_builtin || own.names().any(|own| own == name) {
             return Err(invalid("name", format!("`{name}` is the name of a built-in function")));
@@ -151,9 +155,13 @@ impl FunctionAdmin {
         context: &CallContext,
         function: &FunctionDef,
         module: ModuleDef,
+        force: bool,
     ) -> Result<(), RequestError> {
         if function.active.module.is_same_version(&module) {
             return Ok(());
+        }
+        if !force && self.is_used(&function.name) {
+            return Err(needs_trial("merge"));
         }
         let id = module.id;
         let mine = self.off_thread(move |this| this.merger.unusable_modules(&[id])).await;
@@ -247,6 +255,15 @@ impl FunctionAdmin {
 }
 
 spawner!(FunctionAdmin);
+
+/// A trial reads whole tables, which outlasts a request.
+pub(super) fn needs_trial(command: &str) -> RequestError {
+    let why = format!(
+        "another merge function or version could break stored keys; use `meridian {command}`, which \
+         first tries it on them, or set `force`"
+    );
+    invalid("force", why)
+}
 
 fn stopping(_: Aborted) -> RequestError {
     RequestError::Stopping
@@ -356,6 +373,10 @@ impl MergeFn for Metered<'_> {
 
     fn is_total(&self) -> bool {
         self.module.is_total()
+    }
+
+    fn critical_items(&self) -> Option<usize> {
+        self.module.critical_items()
     }
 
     fn strings(&self) -> Vec<String> {

@@ -43,6 +43,9 @@ impl IndexAdmin {
         let table = table_name(&table)?;
         let set = BTreeMap::from([(setting(&name, Some(&field))?, field.clone())]);
         let mut altered = Catalog::clone(&self.store.catalog());
+        if altered.table_settings(&table).indexed_field(&name).is_none() {
+            refuse_dotless_expression(&name, &field)?;
+        }
         altered.alter_table_settings(&table, &set, &[], Version::default());
         check_indexes(&self.cluster, &table, &altered)?;
         let define = |catalog: &mut Catalog, version| {
@@ -147,4 +150,16 @@ fn setting(index: &str, field: Option<&str>) -> Result<String, RequestError> {
 
 const fn invalid(why: String) -> RequestError {
     RequestError::InvalidArgument { what: "index", why }
+}
+
+/// As a plain path, `tags[]` would name one member and match nothing.
+fn refuse_dotless_expression(name: &str, field: &str) -> Result<(), RequestError> {
+    let is_suspect = field.contains("[]") || field.contains(',') || field.ends_with(" desc");
+    if field.starts_with('.') || !is_suspect {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "each path of an expression starts with a dot, as in `.tags[], .age desc`; for a member \
+         that has this very name, give the table the setting `index.{name}`"
+    )))
 }

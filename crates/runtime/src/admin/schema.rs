@@ -26,6 +26,7 @@ use super::UserAdmin;
 use super::declaration::{Declaration, check_document_ttl, check_replicas};
 use super::default_factors::{DefaultFactor, members};
 use super::deletion::Deletion;
+use super::functions::needs_trial;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, invalid, millis, spawner};
 use crate::load::{Budget, Forwarded, Load};
@@ -150,7 +151,7 @@ impl Schema {
         context: &CallContext,
         change: ChangeTable,
     ) -> Result<Outcome, RequestError> {
-        let ChangeTable { name, change, if_exists } = change;
+        let ChangeTable { name, change, if_exists, force } = change;
         let context = &self.catch_up(context).await;
         let found = self.store.catalog().table(&name).map(|def| (def.keyspace, def.options.policy));
         let Some((keyspace, policy)) = found else {
@@ -164,6 +165,11 @@ impl Schema {
                 if let TableEdit::Merge(Some(merge)) = edit {
                     let of_items = self.store.catalog().table_settings(&name).item_policy();
                     self.check_merge(merge, of_items.unwrap_or(policy))?;
+                    let present =
+                        self.store.catalog().table(&name).and_then(|it| it.options.merge.clone());
+                    if !force && present.is_some_and(|it| it.function != merge.function) {
+                        return Err(needs_trial("table alter"));
+                    }
                 }
             }
             let mut altered = Catalog::clone(&self.store.catalog());

@@ -102,7 +102,7 @@ fn compatible_concurrent_changes_all_take_effect() {
     let cluster = Cluster::of(5);
     let alter = |edit| {
         let change = TableChange::Alter(vec![edit]);
-        Request::ChangeTable(ChangeTable { name: cities(), change, if_exists: false })
+        Request::ChangeTable(ChangeTable { name: cities(), change, if_exists: false, force: false })
     };
     let merge = Some(TableMerge { function: "joined".to_owned(), on_fault: OnMergeFault::Error });
     let requests = [

@@ -11,7 +11,7 @@ const ALL: ConsistencyLevel = ConsistencyLevel::All;
 const QUORUM: ConsistencyLevel = ConsistencyLevel::Quorum;
 
 fn change(cluster: &Cluster, node: u32, change: TableChange) -> Result<bool, RequestError> {
-    let change = ChangeTable { name: cities(), change, if_exists: false };
+    let change = ChangeTable { name: cities(), change, if_exists: false, force: false };
     match cluster.world.run(cluster.call(node, Request::ChangeTable(change)))? {
         Outcome::Created { new } => Ok(new),
         other => panic!("{other:?}"),

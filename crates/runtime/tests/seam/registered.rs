@@ -58,14 +58,16 @@ fn the_first_module_answers_readers_at_once_and_a_later_one_when_it_is_promoted(
     cluster.world.pass(10);
     let functions = cluster.register("ledger", &next).unwrap();
     assert_eq!(states(&functions[0]), [ModuleState::Registered, ModuleState::Active]);
-    let promote = MergeFunctions::Promote { name: "ledger".into(), module: String::new() };
+    let promote =
+        MergeFunctions::Promote { name: "ledger".into(), module: String::new(), force: true };
     for _ in 0..2 {
         let functions = cluster.functions(promote.clone()).unwrap();
         assert_eq!(states(&functions[0]), [ModuleState::Active, ModuleState::Before]);
     }
     assert_eq!(texts(&table.get_from(2).unwrap()), ["a41 +50\nb07 -20\n"]);
     cluster.world.pass(10);
-    let functions = cluster.functions(MergeFunctions::Rollback("ledger".into())).unwrap();
+    let functions =
+        cluster.functions(MergeFunctions::Rollback { name: "ledger".into(), force: true }).unwrap();
     assert_eq!(states(&functions[0]), [ModuleState::Before, ModuleState::Active]);
 }
 
@@ -82,7 +84,7 @@ fn every_node_uses_a_module_once_its_promotion_has_returned() {
     cluster.register("newest", LEDGER).unwrap();
 
     let name = "newest".to_owned();
-    let promote = MergeFunctions::Promote { name, module: String::new() };
+    let promote = MergeFunctions::Promote { name, module: String::new(), force: true };
     let promoted = cluster.call(2, Request::MergeFunctions(promote));
     let after = join_all((1..=3).map(|node| cluster.call(node, Request::Get(table.read()))));
     let promotion = async move {

@@ -191,7 +191,12 @@ fn a_datacenter_joins_is_filled_and_is_taken_out_again() {
     cluster.arrive(2, "ap");
     [10, 11].into_iter().for_each(|id| cluster.stop(NodeId(id)));
     cluster.world.pass(1_000);
+    let unheard = cluster.world.run(cluster.call(1, Request::ChangeLayout(remove())));
+    assert!(unheard.unwrap_err().to_string().contains("--dead"));
+    cluster.start(NodeId(10), 1);
+    cluster.world.pass(5_000);
     cluster.world.run(cluster.call(1, Request::ChangeLayout(remove()))).unwrap();
+    cluster.stop(NodeId(10));
     cluster.world.pass(5_000);
     for node in cluster.nodes.values() {
         assert_eq!(node.condition().unreachable, [""; 0], "nobody waits for what was removed");

@@ -347,7 +347,7 @@ fn registers_of_idle_keys_and_dropped_tables_are_removed() {
     }
     let seen = lww.read(1, "kept", Serial).context;
     let (name, change) = (siblings.name, meridian_service::TableChange::Drop);
-    let drop = meridian_service::ChangeTable { name, change, if_exists: false };
+    let drop = meridian_service::ChangeTable { name, change, if_exists: false, force: false };
     cluster.ask(1, Request::ChangeTable(drop)).unwrap();
     assert_eq!([1, 2, 3].map(|node| cluster.registers_at(node)), [6; 3]);
     cluster.world.pass(16 * 60_000);

@@ -35,11 +35,15 @@ fn register(cluster: &Cluster, rules: &'static str, strength: Strength) -> Vec<M
 }
 
 fn promote(cluster: &Cluster) -> Vec<ModuleView> {
-    command(cluster, 1, MergeFunctions::Promote { name: "f".to_owned(), module: String::new() })
+    command(
+        cluster,
+        1,
+        MergeFunctions::Promote { name: "f".to_owned(), module: String::new(), force: true },
+    )
 }
 
 fn roll_back(cluster: &Cluster, node: u32) -> Vec<ModuleView> {
-    command(cluster, node, MergeFunctions::Rollback("f".to_owned()))
+    command(cluster, node, MergeFunctions::Rollback { name: "f".to_owned(), force: true })
 }
 
 fn scores(cluster: &Cluster) -> Table<'_> {
@@ -131,7 +135,8 @@ fn a_node_that_missed_another_function_for_a_table_uses_it_for_its_first_read() 
     let cluster = after_missing(|cluster| {
         let merge = TableMerge { function: "joined".to_owned(), on_fault: OnMergeFault::Error };
         let change = TableChange::Alter(vec![TableEdit::Merge(Some(merge))]);
-        let change = ChangeTable { name: scores(cluster).name, change, if_exists: false };
+        let change =
+            ChangeTable { name: scores(cluster).name, change, if_exists: false, force: true };
         cluster.world.run(cluster.call(1, Request::ChangeTable(change))).unwrap();
     });
     assert_eq!(texts(&scores(&cluster).get_from(3).unwrap()), [r#"{"n":1}+{"n":9}"#]);

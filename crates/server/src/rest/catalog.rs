@@ -28,6 +28,10 @@ pub(super) fn routes() -> Vec<Route> {
     const TABLE: &str = "/v1/tables/{table}";
     const TRUNCATE: &str = "/v1/tables/{table}:truncate";
     const ACCEPT_LOSS: &str = "/v1/repair/accept-loss";
+    const FORCE: Parameter = Parameter::query::<bool>(
+        "force",
+        "Replace the merge function without a trial on the data.",
+    );
     const IF_EXISTS: Parameter =
         Parameter::query::<bool>("if_exists", "Succeed if the table does not exist.");
     vec![
@@ -52,7 +56,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(Method::GET, TABLE, describe, "DescribeTable", "Describes a table.")
             .returns::<JsonTable>(),
         Route::new(Method::PATCH, TABLE, alter, "AlterTable", "Changes a table's options.")
-            .with(&[IF_EXISTS])
+            .with(&[IF_EXISTS, FORCE])
             .takes::<foreign::TableEdits>()
             .returns::<Changed>(),
         Route::new(Method::DELETE, TABLE, drop_table, "DropTable", "Drops a table.")
@@ -339,9 +343,10 @@ async fn change(
     call: &Call,
     asked: Result<(TableName, TableChange), Refusal>,
 ) -> Response {
-    let if_exists = call.query.if_exists.unwrap_or_default();
-    let request =
-        asked.map(|(name, change)| Request::ChangeTable(ChangeTable { name, change, if_exists }));
+    let [if_exists, force] =
+        [call.query.if_exists, call.query.force].map(Option::unwrap_or_default);
+    let request = asked
+        .map(|(name, change)| Request::ChangeTable(ChangeTable { name, change, if_exists, force }));
     answer(desk, call, request, |outcome| match outcome {
         Outcome::Created { new } => Some(Json(Changed { changed: new }).into_response()),
         _ => None,

@@ -42,6 +42,7 @@ pub(super) struct Query {
     pub(super) limit: Option<usize>,
     pub(super) values: Option<bool>,
     pub(super) if_exists: Option<bool>,
+    pub(super) force: Option<bool>,
     #[serde(rename = "as")]
     pub(super) strength: Option<String>,
 }

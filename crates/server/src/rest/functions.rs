@@ -37,6 +37,10 @@ pub(super) fn routes() -> Vec<Route> {
             "ChangeMergeFunction",
             "Registers, promotes or rolls back.",
         )
+        .with(&[Parameter::query::<bool>(
+            "force",
+            "Promote or roll back a function that tables use, without a trial on their data.",
+        )])
         .takes::<JsonStep>()
         .returns::<Functions>(),
         Route::new(
@@ -174,11 +178,12 @@ async fn change(
     call: Call,
     body: Result<Body, BytesRejection>,
 ) -> Response {
+    let force = call.query.force.unwrap_or_default();
     let request = body.map_err(Refusal::from).and_then(|body| {
         Ok(Request::MergeFunctions(match call.json(&body)? {
             JsonStep::Register(register) => MergeFunctions::Register(register.try_into()?),
-            JsonStep::Promote { name, module } => MergeFunctions::Promote { name, module },
-            JsonStep::Rollback(name) => MergeFunctions::Rollback(name),
+            JsonStep::Promote { name, module } => MergeFunctions::Promote { name, module, force },
+            JsonStep::Rollback(name) => MergeFunctions::Rollback { name, force },
         }))
     });
     answer(&desk, &call, request, told).await

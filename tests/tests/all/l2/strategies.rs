@@ -114,7 +114,7 @@ impl Bench {
             context: None,
             write_id: None,
         };
-        table.batch((0..300).map(item).collect()).await?;
+        assert!(table.batch((0..300).map(item).collect()).await?.results.iter().all(Result::is_ok));
         let stored = stats(client).await.stored;
         let is_hit = async |key| read(client, &table, key).await.1;
         assert!(!is_hit("k1").await && !is_hit("k1").await);

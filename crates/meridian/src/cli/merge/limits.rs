@@ -7,6 +7,7 @@ use meridian_merge_wasm::{Budget, MergeModule};
 use meridian_service::{GoldenMerge, MergeFunctions, ModuleState, RegisterModule};
 use serde_json::json;
 
+use super::trial::{Candidate, TrialArgs};
 use super::{Function, preview, registered};
 use crate::cli::connect::ConnectArgs;
 use crate::cli::output::{Failure, Output, table};
@@ -57,11 +58,13 @@ pub(super) struct LimitsArgs {
     #[command(flatten)]
     budget: BudgetArgs,
     #[command(flatten)]
+    trial: TrialArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
 pub(super) async fn run(args: LimitsArgs, output: Output) -> Result<(), Failure> {
-    let LimitsArgs { name, budget, mut connect } = args;
+    let LimitsArgs { name, budget, trial, mut connect } = args;
     connect.default_timeout(registered::TRIED_WITHIN);
     let session = connect.open().await?;
     let functions = registered::all(&session).await?;
@@ -88,8 +91,9 @@ pub(super) async fn run(args: LimitsArgs, output: Output) -> Result<(), Failure>
             only_samples: true,
         };
         registered::send(MergeFunctions::Register(register), &session).await?;
-        let promote =
-            MergeFunctions::Promote { name: name.clone(), module: module.id().to_string() };
+        let id = module.id().to_string();
+        trial.check(&name, Candidate::Named(&id), &connect, output).await?;
+        let promote = MergeFunctions::Promote { name: name.clone(), module: id, force: true };
         registered::send(promote, &session).await?;
     }
     show(&name, &module, budget, output)

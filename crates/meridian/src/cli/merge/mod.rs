@@ -9,7 +9,7 @@ mod preview;
 mod registered;
 mod run;
 mod samples;
-mod trial;
+pub(super) mod trial;
 mod unrestored;
 mod versions;
 mod warning;
@@ -119,9 +119,9 @@ struct TestArgs {
     /// a built-in function.
     function: String,
     /// Laws to check: a `lattice` may also fold stored siblings; a `resolver` only combines
-    /// them on reads.
-    #[arg(long = "as", value_name = "STRENGTH", default_value = "lattice")]
-    strength: Strength,
+    /// them on reads. Default: lattice.
+    #[arg(long = "as", value_name = "STRENGTH")]
+    strength: Option<Strength>,
     /// Directory of samples; testing needs some unless the function has its own. Each file is a value
     /// and each subdirectory a set of siblings, with the expected result in an optional file
     /// `merged`.
@@ -166,7 +166,7 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
         MergeCommand::List(connect) => wait(registered::list(&connect, output)),
         MergeCommand::Promote { name, module, trial, connect } => wait(async {
             trial.check(&name, trial::Candidate::Named(&module), &connect, output).await?;
-            let change = MergeFunctions::Promote { name: name.clone(), module };
+            let change = MergeFunctions::Promote { name: name.clone(), module, force: true };
             registered::activate(&name, change, &connect, output).await
         }),
         MergeCommand::Rollback(args) => wait(unrestored::roll_back(args, output)),
@@ -175,6 +175,10 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
 }
 
 impl TestArgs {
+    fn strength(&self) -> Strength {
+        self.strength.unwrap_or(Strength::Lattice)
+    }
+
     fn read_samples(&self) -> Result<Samples, Failure> {
         let mut read = self.samples.as_deref().map(samples::read).transpose()?.unwrap_or_default();
         read.values.extend(self.sample.iter().cloned().map(Bytes::from));
@@ -198,7 +202,7 @@ struct Verdict {
 impl Verdict {
     fn of(args: &TestArgs, function: &dyn MergeFn, samples: &Samples) -> Self {
         let name = &args.function;
-        let refusal = match check(function, args.strength, samples, args.effort()) {
+        let refusal = match check(function, args.strength(), samples, args.effort()) {
             Ok(passed) => {
                 let (json, text) = (passed_json(name, &passed), told(name, &passed));
                 let logs = CallLog::of_check(function, samples, None);
@@ -207,7 +211,7 @@ impl Verdict {
             Err(refusal) => refusal,
         };
         let may_resolve = matches!(&refusal, Refusal::Broken(_))
-            && args.strength == Strength::Lattice
+            && args.strength() == Strength::Lattice
             && check(function, Strength::Resolver, samples, args.effort()).is_ok();
         let hint = match may_resolve {
             true => "; it passes with --as resolver, which merges only on reads",
@@ -219,7 +223,7 @@ impl Verdict {
     /// `suffix` ends the error message.
     fn refused(args: &TestArgs, refusal: &Refusal, logs: Vec<CallLog>, suffix: &str) -> Self {
         Self {
-            json: refusal_json(&args.function, args.strength, refusal),
+            json: refusal_json(&args.function, args.strength(), refusal),
             text: refusal.to_string(),
             logs,
             failure: Some(format!("{}{suffix}", verdict(args, refusal))),
@@ -245,7 +249,7 @@ fn answer(output: Output, json: &Value, text: impl Display) -> Result<(), Failur
 
 /// Summarizes a failed check. Only a counterexample shows that the function breaks a law.
 fn verdict(args: &TestArgs, refusal: &Refusal) -> String {
-    let TestArgs { function, strength, .. } = args;
+    let (function, strength) = (&args.function, args.strength());
     match refusal {
         Refusal::NoSamples => format!(
             "cannot test {function} without sample values; pass --sample VALUE or --samples DIR \

@@ -140,15 +140,25 @@ pub(super) async fn current_function(
     functions: &[FunctionView],
 ) -> Result<Option<Function>, Failure> {
     let Some(merge) = &table.options.merge else { return Ok(None) };
-    let name = &merge.function;
-    let mut versions = functions.iter().filter(|it| it.name == *name).flat_map(|it| &it.modules);
-    match (versions.find(|version| version.state == ModuleState::Active), builtin(name)) {
-        (Some(active), _) => Ok(Some(fetch(session, name, active).await?.0)),
-        (None, Some(builtin)) => Ok(Some(Function::Builtin(builtin))),
-        (None, None) => Err(Failure::No(format!(
-            "{} uses `{name}`, which is compiled into the nodes and cannot run here",
-            table.name
-        ))),
+    let function = active_function(session, &merge.function, functions).await?;
+    function.map(Some).ok_or_else(|| {
+        Failure::No(format!(
+            "{} uses `{}`, which is compiled into the nodes and cannot run here",
+            table.name, merge.function
+        ))
+    })
+}
+
+/// The active version of a registered function, or the built-in of that name.
+pub(super) async fn active_function(
+    session: &Session,
+    name: &str,
+    functions: &[FunctionView],
+) -> Result<Option<Function>, Failure> {
+    let mut versions = functions.iter().filter(|it| it.name == name).flat_map(|it| &it.modules);
+    match versions.find(|version| version.state == ModuleState::Active) {
+        Some(active) => Ok(Some(fetch(session, name, active).await?.0)),
+        None => Ok(builtin(name).map(Function::Builtin)),
     }
 }
 

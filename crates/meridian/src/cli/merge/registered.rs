@@ -38,9 +38,11 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
     };
     let samples = test.read_samples()?;
     output.note(format_args!("testing {} here, and then on every node", test.function));
-    let strength = match check(&*module, test.strength, &samples, test.effort()) {
-        Ok(_) => test.strength,
-        Err(Refusal::NoSamples) if is_javascript(&wasm) => {
+    let strength = match check(&*module, test.strength(), &samples, test.effort()) {
+        Ok(_) => test.strength(),
+        Err(Refusal::NoSamples)
+            if is_javascript(&wasm) && test.strength != Some(Strength::Lattice) =>
+        {
             output.warn(format!(
                 "{} has no samples, so it was not tested. It registers as a resolver, which merges \
                  on reads but never folds stored siblings. To test the merge laws, export \

@@ -1,11 +1,12 @@
-//! Tries a version of a function on the stored data before it is activated.
+//! Tries a function on the stored data before a table begins to merge with it.
 
 use clap::Args;
-use meridian_service::{ModuleState, ModuleView, Outcome, Request};
+use meridian_service::{FunctionView, ModuleState, ModuleView, Outcome, Request};
 use meridian_types::TableDef;
 
+use super::Function;
 use super::comparison::Comparison;
-use super::preview::{current_function, fetch, read_table};
+use super::preview::{active_function, current_function, fetch, read_table};
 use super::registered::{self, DIGITS};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output};
@@ -14,8 +15,8 @@ use crate::cli::output::{Failure, Output};
 const EXAMPLES: usize = 5;
 
 #[derive(Debug, Args)]
-pub(super) struct TrialArgs {
-    /// Activate the version without trying it on the stored data, even if it breaks keys.
+pub(in crate::cli) struct TrialArgs {
+    /// Do not first try the merge function on the stored data, even if it breaks keys.
     #[arg(long)]
     force: bool,
 }
@@ -54,31 +55,64 @@ impl TrialArgs {
         else {
             return Ok(());
         };
-        let id = &version.id.to_string()[..DIGITS];
+        let label = &version.id.to_string()[..DIGITS];
         for table in tables_of(&session, name).await? {
-            output.note(format_args!("trying {id} on {}", table.name));
-            let tried = async {
-                let (function, _) = fetch(&session, name, version).await?;
-                let current = current_function(&session, &table, &functions).await?;
-                let current = current.as_ref().map(|it| it.merge_fn());
-                let mut comparison = Comparison::new(current, function.merge_fn(), EXAMPLES);
-                read_table(&session, &table, u64::MAX, &mut comparison, output).await?;
-                Ok::<_, Failure>(comparison.breakage())
-            };
-            let breakage = tried.await.inspect_err(|_| {
-                output
-                    .note("nothing was changed; --force activates the version without this trial");
-            })?;
-            if let Some(breakage) = breakage {
-                output.note(format_args!("{id} cannot merge {breakage}\n"));
-                return Err(Failure::No(format!(
-                    "{id} would break keys of {}; nothing was changed. Register a version that \
-                     accepts their values, or pass --force",
-                    table.name
-                )));
-            }
+            let (function, _) = fetch(&session, name, version).await?;
+            let trial = Trial { session: &session, functions: &functions, label, output };
+            trial.run(&function, &table).await?;
         }
         Ok(())
+    }
+
+    /// Refuses to give a table a function that fails on keys which its present one merges.
+    pub(in crate::cli) async fn check_table(
+        &self,
+        session: &Session,
+        table: &TableDef,
+        name: &str,
+        output: Output,
+    ) -> Result<(), Failure> {
+        if self.force || table.options.merge.as_ref().is_none_or(|it| it.function == name) {
+            return Ok(());
+        }
+        let functions = registered::all(session).await?;
+        // The node explains why there is no such function.
+        let Some(function) = active_function(session, name, &functions).await? else {
+            return Ok(());
+        };
+        Trial { session, functions: &functions, label: name, output }.run(&function, table).await
+    }
+}
+
+struct Trial<'a> {
+    session: &'a Session,
+    functions: &'a [FunctionView],
+    /// What messages call the candidate.
+    label: &'a str,
+    output: Output,
+}
+
+impl Trial<'_> {
+    async fn run(&self, candidate: &Function, table: &TableDef) -> Result<(), Failure> {
+        let Self { session, functions, label, output } = *self;
+        output.note(format_args!("trying {label} on {}", table.name));
+        let tried = async {
+            let current = current_function(session, table, functions).await?;
+            let current = current.as_ref().map(|it| it.merge_fn());
+            let mut comparison = Comparison::new(current, candidate.merge_fn(), EXAMPLES);
+            read_table(session, table, u64::MAX, &mut comparison, output).await?;
+            Ok::<_, Failure>(comparison.breakage())
+        };
+        let breakage = tried.await.inspect_err(|_| {
+            output.note("nothing was changed; --force makes the change without this trial");
+        })?;
+        let Some(breakage) = breakage else { return Ok(()) };
+        output.note(format_args!("{label} cannot merge {breakage}\n"));
+        Err(Failure::No(format!(
+            "{label} would break keys of {}; nothing was changed. Register a version that accepts \
+             their values, or pass --force",
+            table.name
+        )))
     }
 }
 

@@ -78,8 +78,8 @@ pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), 
         false => registered::ask(MergeFunctions::List, &listing.connect).await?,
     };
     let change = match module.is_empty() {
-        true => MergeFunctions::Rollback(name.clone()),
-        false => MergeFunctions::Promote { name: name.clone(), module },
+        true => MergeFunctions::Rollback { name: name.clone(), force: true },
+        false => MergeFunctions::Promote { name: name.clone(), module, force: true },
     };
     let functions = registered::ask(change, &listing.connect).await?;
     let (mut json, told) = registered::activated(&name, &functions);

@@ -6,6 +6,7 @@ use meridian_coordinator::majority::Datacenters;
 use meridian_topology::Plan;
 use meridian_types::catalog::{FactorSource, Version};
 use meridian_types::{Catalog, CatalogError, KeyspaceDef, KeyspaceId};
+use meridian_wire::replica::PROTOCOL;
 
 use super::LayoutAdmin;
 use crate::admin::default_factors::{DefaultFactor, members};
@@ -22,7 +23,10 @@ impl LayoutAdmin {
         loop {
             self.env.pause(LOOK_EVERY_MS).await;
             let catalog = self.store.catalog();
-            if catalog.keyspaces().all(|def| self.due_factor(&catalog, def).is_none()) {
+            // No topology change may begin during a rolling upgrade.
+            if catalog.keyspaces().all(|def| self.due_factor(&catalog, def).is_none())
+                || !self.cluster.all_speak(PROTOCOL)
+            {
                 continue;
             }
             let raise =

@@ -37,7 +37,9 @@ impl LayoutAdmin {
         let dcs: Result<Vec<_>, _> = names.iter().map(|name| self.other_dc(name)).collect();
         let (dcs, label) = (&dcs?[..], names.join(", "));
         let mut risks = match dcs {
-            [dc] if !are_dead => self.check_removable(context, *dc, &label).await?,
+            [dc] if !are_dead => {
+                self.check_removable(context, *dc, &label).await.map(|()| vec![])?
+            }
             _ => self.check_dead(dcs, &label)?,
         };
         risks.push(format!(
@@ -164,13 +166,13 @@ impl LayoutAdmin {
         Ok(risks)
     }
 
-    /// The warnings before a datacenter is removed. Refused while anything needs it.
+    /// Refuses to remove a datacenter while anything may need it.
     async fn check_removable(
         &self,
         context: &CallContext,
         dc: DcId,
         name: &str,
-    ) -> Result<Vec<String>, RequestError> {
+    ) -> Result<(), RequestError> {
         let view = self.cluster.catalog_snapshot();
         let holds = |keyspace: &&Arc<KeyspaceView>| {
             let wants = keyspace.def.replicas().contains_key(name);
@@ -184,10 +186,14 @@ impl LayoutAdmin {
             Some(there) if !there.moving.is_empty() => {
                 Err(invalid("datacenter", format!("`{name}` is still handing off its data")))
             }
-            Some(_) => Ok(Vec::new()),
-            None => Ok(vec![format!(
-                "no node of {name} is reachable: its latest writes may not have been replicated"
-            )]),
+            Some(_) => Ok(()),
+            None => {
+                let why = format!(
+                    "no node of `{name}` is reachable, so it may still hold writes; start its \
+                     nodes, or give those writes up with --dead"
+                );
+                Err(invalid("datacenter", why))
+            }
         }
     }
 

@@ -338,7 +338,12 @@ fn a_new_owner_serves_a_live_watch_and_refuses_one_that_missed_a_collected_delet
 fn a_truncation_ends_a_watch_and_its_cursor() {
     let watched = Watched::of(3, 3, ConflictPolicy::Lww);
     let (cluster, mut mirror) = (&watched.cluster, Mirror::of_table(&watched.cluster, 2));
-    let truncate = ChangeTable { name: table(), change: TableChange::Truncate, if_exists: false };
+    let truncate = ChangeTable {
+        name: table(),
+        change: TableChange::Truncate,
+        if_exists: false,
+        force: false,
+    };
     cluster.world.run(cluster.call(1, Request::ChangeTable(truncate))).unwrap();
     assert!(mirror.take(cluster, usize::MAX, 5_000).unwrap_err().is_cursor_expired());
     assert!(mirror.connect(cluster, 3).unwrap_err().is_cursor_expired());

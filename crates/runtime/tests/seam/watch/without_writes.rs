@@ -5,7 +5,7 @@ use meridian_types::{OnMergeFault, TableEdit, TableMerge};
 use super::*;
 
 fn change_table(cluster: &Cluster, change: TableChange) {
-    let change = ChangeTable { name: table(), change, if_exists: false };
+    let change = ChangeTable { name: table(), change, if_exists: false, force: false };
     cluster.world.run(cluster.call(1, Request::ChangeTable(change))).unwrap();
 }
 

@@ -169,7 +169,7 @@ pub(super) fn many_cases() -> Vec<(Request, Scripted)> {
 }
 
 fn change_table(change: TableChange) -> Request {
-    Request::ChangeTable(ChangeTable { name: table(), change, if_exists: true })
+    Request::ChangeTable(ChangeTable { name: table(), change, if_exists: true, force: false })
 }
 
 pub(super) fn admin_cases() -> Vec<(Request, Scripted)> {
@@ -233,7 +233,7 @@ pub(super) fn admin_cases() -> Vec<(Request, Scripted)> {
         (Request::MergeFunctions(registered()), Ok(Outcome::Functions(functions()))),
         (Request::MergeFunctions(promoted()), Ok(Outcome::Functions(functions()))),
         (
-            Request::MergeFunctions(MergeFunctions::Rollback("cart".into())),
+            Request::MergeFunctions(MergeFunctions::Rollback { name: "cart".into(), force: true }),
             Ok(Outcome::Functions(functions())),
         ),
     ]
@@ -256,7 +256,7 @@ fn registered() -> MergeFunctions {
 }
 
 fn promoted() -> MergeFunctions {
-    MergeFunctions::Promote { name: "cart".into(), module: "07".into() }
+    MergeFunctions::Promote { name: "cart".into(), module: "07".into(), force: true }
 }
 
 fn functions() -> Vec<FunctionView> {

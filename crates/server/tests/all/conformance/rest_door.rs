@@ -47,10 +47,10 @@ fn function_json(functions: &MergeFunctions) -> Value {
                 "only_samples": register.only_samples,
             } })
         }
-        MergeFunctions::Promote { name, module } => {
+        MergeFunctions::Promote { name, module, .. } => {
             json!({ "promote": { "name": name, "module": module } })
         }
-        MergeFunctions::Rollback(name) => json!({ "rollback": name }),
+        MergeFunctions::Rollback { name, .. } => json!({ "rollback": name }),
     }
 }
 
@@ -136,7 +136,7 @@ pub(super) async fn run(at: std::net::SocketAddr, request: &Request, json: bool)
             let body = json!({ "name": create.name, "options": create.options });
             ask(at, "POST", "/v1/tables", &[], body.to_string().as_bytes()).await
         }
-        Request::ChangeTable(ChangeTable { name, change, if_exists }) => {
+        Request::ChangeTable(ChangeTable { name, change, if_exists, .. }) => {
             let path = format!("/v1/tables/{name}");
             let query = format!("?if_exists={if_exists}");
             match change {
@@ -209,7 +209,7 @@ pub(super) async fn run(at: std::net::SocketAddr, request: &Request, json: bool)
         }
         Request::MergeFunctions(functions) => {
             let body = function_json(functions).to_string();
-            ask(at, "POST", "/v1/merge-functions", &[], body.as_bytes()).await
+            ask(at, "POST", "/v1/merge-functions?force=true", &[], body.as_bytes()).await
         }
         Request::Hot(hot) => {
             ask(at, "GET", &format!("/v1/hot?limit={}", hot.limit), &[], b"").await

@@ -357,7 +357,7 @@ fn client_request() -> impl Strategy<Value = Request> {
             }
         ),
         (table(), table_change(), any::<bool>()).prop_map(|(name, change, if_exists)| {
-            Request::ChangeTable(ChangeTable { name, change, if_exists })
+            Request::ChangeTable(ChangeTable { name, change, if_exists, force: false })
         }),
         table().prop_map(Request::DescribeTable),
         Just(Request::ListTables),
