@@ -28,7 +28,7 @@ type TableOptions struct {
 	Policy      Policy
 	SortKey     bool              // Whether each key is a [Partition], whose items have the policy.
 	IfNotExists bool              // Accept an existing table, unless it lacks the given Policy, Merge, SortKey or DefaultTTL.
-	Replication map[string]uint32 // The replicas per datacenter, if the keyspace is new.
+	Replication map[string]uint32 // The replicas per datacenter. An existing keyspace must have at least these.
 	DefaultTTL  time.Duration
 	Compression string // "none", "lz4", "snappy" or "zstd".
 	Compaction  string // "leveled", "size_tiered", "time_window" or "hybrid".
@@ -60,10 +60,12 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 			&pb.CreateTableRequest{Name: name, Options: encoded, IfNotExists: options.IfNotExists})
 	}
 	// The table goes first, so that an invalid one leaves no new keyspace behind.
-	if err = create(); lacksKeyspace(err) {
+	err = create()
+	// The node refuses an existing keyspace with fewer replicas.
+	if isNew := lacksKeyspace(err); isNew || err == nil && len(options.Replication) > 0 {
 		err = c.changeSchema(ctx, pb.Admin_CreateKeyspace_FullMethodName,
 			&pb.CreateKeyspaceRequest{Name: keyspace, Replication: options.Replication, IfNotExists: true})
-		if err == nil {
+		if err == nil && isNew {
 			err = create()
 		}
 	}

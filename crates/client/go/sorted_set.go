@@ -80,7 +80,7 @@ type ScoreRange struct {
 	Min, Max *float64 // Inclusive. Nil means no bound.
 	Reverse  bool
 	Offset   uint64
-	Limit    uint64 // Zero means the maximum, 1,000.
+	Limit    uint64 // At most 1,000. Zero means the whole range, which is fetched page by page.
 }
 
 // Range returns members in the order of their scores.
@@ -89,8 +89,18 @@ func (s SortedSet) Range(ctx context.Context, r ScoreRange) ([]Scored, error) {
 	if r.Min != nil || r.Max != nil {
 		selection.Span = &pb.Selection_Scores{Scores: &pb.Selection_ScoreRange{Min: r.Min, Max: r.Max}}
 	}
-	found, err := s.key.read(ctx, &pb.ReadKeyRequest{Part: &pb.ReadKeyRequest_Selected{Selected: selection}})
-	return convert(found.GetElements(), scoredOf), err
+	members := []Scored{}
+	for {
+		found, err := s.key.read(ctx, &pb.ReadKeyRequest{Part: &pb.ReadKeyRequest_Selected{Selected: selection}})
+		if err != nil {
+			return nil, err
+		}
+		members = append(members, convert(found.GetElements(), scoredOf)...)
+		if r.Limit > 0 || len(found.GetElements()) < pageElements {
+			return members, nil
+		}
+		selection.Skip += pageElements
+	}
 }
 
 // Count returns the number of members.

@@ -59,6 +59,8 @@ function loginForm() {
     field("User", "user", { autocomplete: "username", autofocus: true }),
     field("Password or token", "secret", { type: "password", autocomplete: "current-password", required: true }),
     note("Leave the user empty for a token or the node's single password."),
+    // Browsers count TLS and loopback addresses as secure.
+    !isSecureContext && h("label", {}, h("input", { type: "checkbox", required: true }), " Send it in plaintext, although this page has no TLS"),
     problem(login.task.error),
     h("button", { class: "primary" }, login.task.running || "Log in"));
 }

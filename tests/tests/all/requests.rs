@@ -152,3 +152,41 @@ async fn equal_siblings_are_two_writes_with_one_value() -> Result<()> {
     assert_eq!(values(&node, &format!("GET {key}"))?, "11");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_that_would_silently_miss_rows_is_refused_or_complete() -> Result<()> {
+    let (cluster, node) = one_node().await?;
+    let refusal = |line: &str| run(&cluster, line).unwrap_err().to_string();
+    run(&cluster, "table create app.places")?;
+    for key in (0..30).chain([0]) {
+        rest(&node, &format!("PUT /v1/kv/app/places/{key}"), r#"{"zip":"8001"}"#)?;
+    }
+    assert_eq!(run(&cluster, "scan app.places --keys")?.as_str().unwrap().lines().count(), 30);
+    let raw = crate::merge_functions::run(&cluster, &["get", "app.places", "0", "--raw"])?;
+    assert_eq!(raw.1, r#"{"zip":"8001"}"#, "equal siblings are one value");
+
+    assert!(refusal("index create app.places by_tag --field tags[]").contains("starts with a dot"));
+    run(&cluster, "index create app.places by_zip --field zip")?;
+    for bound in ["--eq 8001", "--gte 1000"] {
+        assert!(
+            refusal(&format!("index query app.places by_zip {bound}")).contains("only as text")
+        );
+    }
+    assert_eq!(run(&cluster, "index query app.places by_zip --eq 8002")?["matches"], json!([]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_serial_write_of_several_keys_is_refused() -> Result<()> {
+    let (_cluster, node) = one_node().await?;
+    let mut redis = Resp::connect(&node.resp)?;
+    let mut tell = |command: &str| redis.tell(&Vec::from_iter(command.split(' '))).unwrap();
+    assert_eq!(tell("CONSISTENCY SERIAL"), "+OK");
+    tell("SET a 1");
+    for command in ["MSET a 2 b 2", "DEL a b"] {
+        let reply = tell(command);
+        assert!(reply.contains("SERIAL is for single keys"), "{command}: {reply}");
+    }
+    assert_eq!(tell("GET a"), "1");
+    Ok(())
+}

@@ -87,6 +87,10 @@ def test_large_collections(client: Client, cluster: Cluster) -> None:
     scores = {b"%d" % number: number for number in range(1500)}
     table.sorted_set("m", field="z").add(scores)
     assert table.sorted_set("m", field="z").scores() == scores
+    ranking = [(b"%d" % n, float(n)) for n in range(1001)]
+    table.sorted_set("ranking").add(dict(ranking[:500]))
+    table.sorted_set("ranking").add(dict(ranking[500:]))
+    assert table.sorted_set("ranking").range() == ranking
     table.list("l").push(*scores, "7")
     assert [table.list("l").find("7", side=it) for it in ("left", "right")] == [7, 1500]
     with pytest.raises(meridian.WrongTypeError):
@@ -149,6 +153,8 @@ def test_each_key_goes_to_its_replica_in_the_named_datacenter(cluster: Cluster) 
     keys = [*(f"key {n}" for n in range(20)), "{tag}a", "b{tag}", "{}a", "{open", "a}{b}", "é"]
     with cluster.client("eu-1", datacenter="us") as client:
         table = client.create_table("single.kv", policy="lww", replication={"us": 1})
+        with pytest.raises(meridian.MeridianError, match="exists with the factor 1"):
+            client.create_table("single.other", replication={"us": 3})
         rows = (json.loads(cluster.run("replicas", "single.kv", key, "--json")) for key in keys)
         owners = Counter(row["replicas"][0]["node"] for row in rows)
         assert len(owners) == 3

@@ -60,11 +60,14 @@ export class Client {
     const table = sortKey ? sortedTable(name, options, ifNotExists) : post<"NewTable">("tables", { name, options, if_not_exists: ifNotExists });
     const create = () => this.#transport.call({ ...table, write: ifNotExists ? "plain" : "once" }, json);
     // The table goes first, so that an invalid one leaves no new keyspace behind.
+    const declareKeyspace = () => this.#transport.call({ ...keyspace, write: "plain" }, json);
     try {
       await create();
+      // The node refuses an existing keyspace with fewer replicas.
+      if (replication) await declareKeyspace();
     } catch (error) {
       if (!lacksKeyspace(error)) throw error;
-      await this.#transport.call({ ...keyspace, write: "plain" }, json);
+      await declareKeyspace();
       await create();
     }
     if (Object.keys(settings ?? {}).length > 0) {

@@ -18,9 +18,11 @@ export interface ScoreRange {
   max?: number;
   reverse?: boolean;
   offset?: number;
-  /** The default and maximum is 1,000. */
+  /** At most 1,000. The default is the whole range. */
   limit?: number;
 }
+
+const PAGE_ELEMENTS = 1000;
 
 const page = json<"KeyPage">;
 const updated = json<"Updated">;
@@ -163,9 +165,15 @@ export class SortedSet extends Collection {
     return this.key.all(scoresOf);
   }
 
-  /** One page of members, in the order of scores. */
-  async range({ min, max, reverse, offset = 0, limit = 1000 }: ScoreRange = {}): Promise<Scored[]> {
-    return scoresOf(await this.key.read({ min, max, reverse, offset, limit }, page));
+  /** Members in the order of scores. Without a limit, they are fetched page by page. */
+  async range({ min, max, reverse, offset = 0, limit }: ScoreRange = {}): Promise<Scored[]> {
+    const members: Scored[] = [];
+    for (;;) {
+      const query = { min, max, reverse, offset: offset + members.length, limit: limit ?? PAGE_ELEMENTS };
+      const found = scoresOf(await this.key.read(query, page));
+      members.push(...found);
+      if (limit !== undefined || found.length < PAGE_ELEMENTS) return members;
+    }
   }
 }
 

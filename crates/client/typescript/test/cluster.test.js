@@ -109,6 +109,9 @@ test("collections span pages, and scores can be infinite", async () => {
   await table.set("m", "s").add(...Array.from({ length: 1100 }, (_, number) => String(number)));
   assert.equal((await table.set("m", "s").members()).length, 1100);
   assert.equal((await table.map("m").fields()).length, 1);
+  for (const half of [0, 501]) await table.sortedSet("long").add(Array.from({ length: 501 }, (_, n) => [`m${half + n}`, half + n]));
+  assert.equal((await table.sortedSet("long").range()).at(-1)[1], 1001);
+  await assert.rejects(client.createTable(`${table.name}_safe`, { replication: { local: 1, far: 1 } }), { reason: "invalid_argument" });
   await table.sortedSet("z").add({ top: Infinity, bottom: -Infinity });
   assert.deepEqual((await table.sortedSet("z").range({ min: -Infinity })).map((it) => it[1]), [-Infinity, Infinity]);
   await table.list("l").push(["a", "b"]);

@@ -135,7 +135,7 @@ pub(super) async fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
 fn raw(got: &GetOutcome) -> Result<(), Failure> {
     match got.values.as_slice() {
         [] => Ok(()),
-        [only] => {
+        [only, others @ ..] if others.iter().all(|it| it.value == only.value) => {
             let mut stdout = std::io::stdout().lock();
             stdout.write_all(&only.value)?;
             Ok(stdout.flush()?)

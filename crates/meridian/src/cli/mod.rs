@@ -145,13 +145,13 @@ enum Command {
     Watch(watch::WatchArgs),
     /// Import a JSON, CSV or export file, or a running Redis, into a table.
     ///
-    /// The whole file is checked first, and a damaged or ambiguous one changes nothing. Of rows
-    /// with the same key, the last wins. A failed row is reported with its line number and does not
-    /// stop the import; the exit code is then 1. The import stops if a whole batch fails six times.
-    /// Repeating an import into an lww table is safe.
+    /// The whole file is checked first, and a damaged or ambiguous one changes nothing. Neither does
+    /// one with different rows under one key, or with a key that the table holds with other data. A
+    /// failed row is reported with its line number and does not stop the import; the exit code is
+    /// then 1. The import stops if a whole batch fails six times. Repeating an import is safe.
     ///
-    /// From Redis, one database is copied with its TTLs. Each key replaces the table's key of that
-    /// name, so repeating is safe too. Keys of unsupported types are listed and skipped.
+    /// From Redis, one database is copied with its TTLs. Keys that would not be the same here are
+    /// left out and named, and the exit code is then 1.
     Import(import::ImportArgs),
     /// Export a table as JSON Lines that `import` reads back.
     ///

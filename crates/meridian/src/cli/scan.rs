@@ -14,6 +14,9 @@ use super::output::{Failure, Output};
 use super::session::SessionArgs;
 use super::{show, table_settings};
 
+/// Rows that people are shown unless they ask for more.
+const DEFAULT_LIMIT: usize = 20;
+
 /// Rows of one page.
 const PAGE: usize = 500;
 
@@ -30,9 +33,9 @@ pub(super) struct ScanArgs {
     /// List only keys with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Maximum number of rows.
-    #[arg(long, default_value_t = 20)]
-    limit: usize,
+    /// Maximum number of rows. Default: 20, or all rows with --json.
+    #[arg(long)]
+    limit: Option<usize>,
     /// List all rows.
     #[arg(long, conflicts_with = "limit")]
     all: bool,
@@ -50,7 +53,9 @@ pub(super) struct ScanArgs {
 pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure> {
     let session = args.connect.open_in(&args.session).await?;
     session.pace.begin();
-    let mut left = if args.all { usize::MAX } else { args.limit };
+    // JSON has no place for the note that says that rows are missing.
+    let default = if args.all || output.json { usize::MAX } else { DEFAULT_LIMIT };
+    let mut left = args.limit.unwrap_or(default);
     let (mut cursor, mut rows) = (None, 0);
     let mut has_sort_keys = None;
     while left > 0 {

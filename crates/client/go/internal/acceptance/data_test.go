@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -69,6 +70,16 @@ func (c *cluster) testLargeResults(t *testing.T) {
 	options := meridian.TableOptions{Policy: meridian.Typed, Replication: map[string]uint32{"eu": 1}}
 	ctx := patiently(t)
 	table := must(c.client(t, "eu-1").CreateTable(ctx, "large.keys", options))(t)
+	options.Replication["us"] = 1
+	failsWith(t, errorOf(c.client(t, "eu-1").CreateTable(ctx, "large.safe", options)), meridian.ErrInvalid)
+	ranking := make([]meridian.Scored, 1002)
+	for n := range ranking {
+		ranking[n] = meridian.Scored{Member: strconv.Itoa(n), Score: float64(n)}
+	}
+	for half := range slices.Chunk(ranking, 501) {
+		must(table.SortedSet("ranking").Add(ctx, half...))(t)
+	}
+	equal(t, must(table.SortedSet("ranking").Range(ctx, meridian.ScoreRange{}))(t), ranking)
 	check(t, table.Put(ctx, "big", make([]byte, 5<<20)))
 	for _, row := range must(table.MultiGet(ctx, slices.Repeat([]string{"big"}, 9)...))(t) {
 		equal(t, len(must(row.Value())(t)), 5<<20)

@@ -101,9 +101,6 @@ pub(in crate::cli) async fn index(command: IndexCommand, output: Output) -> Resu
     match command {
         IndexCommand::Create { table, name, field, if_not_exists, no_wait, connect } => {
             let (session, what) = (connect.open().await?, format!("index {name} on {table}"));
-            if !field.starts_with('.') && field.contains(['[', ',', ' ']) {
-                output.warn("the field is taken as a plain path; an expression starts with a dot");
-            }
             let request =
                 CreateIndexRequest { table: table.to_string(), name, field, if_not_exists };
             let is_new = session.admin(None, &request).await?.changed;
@@ -198,14 +195,35 @@ async fn query(on: &OnTable<Query>, output: Output) -> Result<(), Failure> {
         let all = session.admin(None, &request).await?.indexes;
         has_columns = all.iter().any(|it| it.name == *name && it.field.starts_with('.'));
     }
-    let mut query = table.index(name).limit(page.limit.get());
-    let setters: [fn(IndexQuery, IndexValue) -> IndexQuery; 5] =
-        [IndexQuery::eq, IndexQuery::gt, IndexQuery::gte, IndexQuery::lt, IndexQuery::lte];
-    for (bound, set) in [eq, gt, gte, lt, lte].into_iter().zip(setters) {
-        query = bound.as_deref().map(|it| value(it, has_columns)).into_iter().fold(query, set);
-    }
+    let bounds = [eq, gt, gte, lt, lte];
+    let query_of = |read: &dyn Fn(&str) -> IndexValue| {
+        let setters: [fn(IndexQuery, IndexValue) -> IndexQuery; 5] =
+            [IndexQuery::eq, IndexQuery::gt, IndexQuery::gte, IndexQuery::lt, IndexQuery::lte];
+        let query = table.index(name).limit(page.limit.get());
+        let set = bounds.into_iter().zip(setters);
+        set.fold(query, |query, (bound, set)| {
+            bound.as_deref().map(read).into_iter().fold(query, set)
+        })
+    };
+    let query = query_of(&|text| value(text, has_columns));
     let query = page.cursor.clone().into_iter().fold(query, IndexQuery::after);
     let found = session.finish(query.fetch().await).await?;
+    // Every field of an imported CSV file is text, also one that looks like a number.
+    let is_unquoted =
+        |text: &String| matches!(serde_json::from_str(text), Ok(Value::Number(_) | Value::Bool(_)));
+    let finds = async |query: IndexQuery| {
+        Ok::<_, Failure>(!session.finish(query.limit(1).fetch().await).await?.items.is_empty())
+    };
+    if let Some(text) = bounds.into_iter().flatten().find(|it| is_unquoted(it))
+        && found.items.is_empty()
+        && found.next.is_none()
+        && page.cursor.is_none()
+        && finds(query_of(&|text| text.into())).await?
+        && (eq.is_some() || !finds(table.index(name).gte(IndexValue::json("-1e308"))).await?)
+    {
+        let why = format!("the index has such values only as text; quote them, as in '\"{text}\"'");
+        return Err(Failure::Refused(why));
+    }
     session.merge_warning.print(output);
     let has_items = found.items.iter().any(|it| it.sort_key.is_some());
     let names = |it: &IndexMatch| {

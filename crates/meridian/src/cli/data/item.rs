@@ -176,7 +176,7 @@ pub(in crate::cli) struct Touch {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct TypeCheck {
-    /// Delete a range even if it holds sort keys of another type than its bounds.
+    /// Delete even if the partition holds sort keys of another type than the given ones.
     #[arg(long)]
     any_type: bool,
 }
@@ -202,18 +202,18 @@ impl TypeCheck {
     }
 }
 
-/// Explains a result that is empty or too large because of a missing or wrong `--as`.
-async fn warn_of_type(
+/// Refuses sort keys that would select the wrong items because of a missing or wrong `--as`.
+async fn check_types(
     keys: impl IntoIterator<Item = &Given>,
+    session: &Session,
     partition: &Partition,
-    output: Output,
-) {
+) -> Result<(), Failure> {
     for key in keys {
-        // Advice must not fail the command.
-        if let Ok(Some(why)) = foreign_type(key, partition).await {
-            return output.warn(why);
+        if let Some(why) = session.finish(foreign_type(key, partition).await).await? {
+            return Err(Failure::Refused(why));
         }
     }
+    Ok(())
 }
 
 #[derive(Debug, Args)]
@@ -259,8 +259,10 @@ impl<A: Args> OnPartition<A> {
         output: Output,
     ) -> Failure {
         // With --json, standard error holds only the error.
-        if !output.json {
-            warn_of_type([given], partition, output).await;
+        if !output.json
+            && let Ok(Some(why)) = foreign_type(given, partition).await
+        {
+            output.warn(why);
         }
         let (name, table) = (&self.args.partition, &self.table);
         Failure::No(format!("item `{text}` not found in partition `{name}` of {table}"))
@@ -319,8 +321,13 @@ async fn delete(on: &OnPartition<Delete>, output: Output) -> Result<(), Failure>
     })?;
     let target = on.partition().await?;
     check.run(&target.0, &target.1, &bounds, "the range").await?;
-    if !check.any_type {
-        warn_of_type(sort_key.iter().chain(bounds.keys()), &target.1, output).await;
+    // A range that holds items has just been checked by their values.
+    if !check.any_type
+        && let Err(mismatch) =
+            check_types(sort_key.iter().chain(bounds.keys()), &target.0, &target.1).await
+        && (sort_key.is_some() || target.0.finish(target.1.count(bounds.range()).await).await? == 0)
+    {
+        return Err(mismatch);
     }
     apply(target, vec![write], "deleted", output).await
 }
@@ -357,8 +364,8 @@ async fn touch(on: &OnPartition<Touch>, output: Output) -> Result<(), Failure> {
 async fn count(on: &OnPartition<Count>, output: Output) -> Result<(), Failure> {
     let Count { range, keys } = &on.args.own;
     let (bounds, (session, partition)) = (range.parse(keys.format)?, on.partition().await?);
+    check_types(bounds.keys(), &session, &partition).await?;
     let count = session.finish(partition.count(bounds.range()).await).await?;
-    warn_of_type(bounds.keys(), &partition, output).await;
     output.answer(&json!({ "count": count }), count)
 }
 
@@ -369,7 +376,7 @@ async fn get_many(on: &OnPartition<Get>, output: Output) -> Result<(), Failure> 
     let items = session.finish(partition.get_many(given.clone()).await).await?;
     session.merge_warning.print(output);
     if items.is_empty() {
-        warn_of_type(given.first(), &partition, output).await;
+        check_types(given.first(), &session, &partition).await?;
     }
     print_items((&items, None), *format, output)
 }
@@ -402,7 +409,7 @@ async fn list(on: &OnPartition<List>, output: Output) -> Result<(), Failure> {
     let found = session.finish(query.fetch().await).await?;
     session.merge_warning.print(output);
     if page.cursor.is_none() {
-        warn_of_type(bounds.keys(), &partition, output).await;
+        check_types(bounds.keys(), &session, &partition).await?;
     }
     print_items((&found.items, found.next.as_ref()), *format, output)
 }

@@ -178,6 +178,9 @@ fn time(text: &str) -> Result<SortKeyPart> {
     if text == "now" {
         return Ok(SystemTime::now().into());
     }
+    if key_parts::is_cut(text) {
+        bail!("a time in a sort key has whole milliseconds");
+    }
     let time = key_parts::time(text).map(Into::into);
     time.context("expected a time such as 2026-01-31T12:00:00Z, a date or `now`")
 }

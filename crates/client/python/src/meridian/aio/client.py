@@ -184,16 +184,22 @@ class Client:
         except MeridianError as error:
             if not _lacks_keyspace(error):
                 raise
-            new_keyspace = client_pb2.CreateKeyspaceRequest(
-                name=keyspace, replication=replication, if_not_exists=True
-            )
-            created = client_pb2.CreatedResponse
-            await self._caller.call("Admin/CreateKeyspace", new_keyspace, created, writes=True)
+            await self._declare_keyspace(keyspace, replication)
             await self._create(new)
+        else:
+            if replication:
+                await self._declare_keyspace(keyspace, replication)
         if settings:
             altered = operations_pb2.TableSettingsResponse
             await self._caller.call("Operations/AlterTableSettings", alter, altered, writes=True)
         return self.table(name)
+
+    async def _declare_keyspace(self, name: str, replication: Mapping[str, int] | None) -> None:
+        """The node refuses an existing keyspace with fewer replicas."""
+        new = client_pb2.CreateKeyspaceRequest(
+            name=name, replication=replication, if_not_exists=True
+        )
+        await self._caller.call("Admin/CreateKeyspace", new, client_pb2.CreatedResponse, writes=True)
 
     async def _create(self, new: _NewTable) -> None:
         repeat = Repeat.ANYWHERE if new.if_not_exists else Repeat.NEVER

@@ -167,16 +167,25 @@ class SortedSet(_Handle):
         max: float | None = None,
         reverse: bool = False,
         offset: int = 0,
-        limit: int = PAGE_ELEMENTS,
+        limit: int | None = None,
     ) -> list[tuple[bytes, float]]:
-        """Up to `limit` members, at most 1,000, in the order of scores. Bounds are inclusive."""
+        """Members in the order of scores. Bounds are inclusive, and `limit` is at most 1,000.
+
+        Without a limit, the whole range is fetched page by page.
+        """
+        count = PAGE_ELEMENTS if limit is None else limit
         selection = pb.Selection(
-            kind=pb.KEY_KIND_SORTED_SET, reversed=reverse, skip=offset, count=limit
+            kind=pb.KEY_KIND_SORTED_SET, reversed=reverse, skip=offset, count=count
         )
         if min is not None or max is not None:
             selection.scores.CopyFrom(pb.Selection.ScoreRange(min=min, max=max))
-        found = await self._key.read(pb.ReadKeyRequest(selected=selection), selection.kind)
-        return [_pair(it.element) for it in found.elements]
+        members: list[tuple[bytes, float]] = []
+        while True:
+            found = await self._key.read(pb.ReadKeyRequest(selected=selection), selection.kind)
+            members.extend(_pair(it.element) for it in found.elements)
+            if limit is not None or len(found.elements) < count:
+                return members
+            selection.skip += count
 
     async def count(self) -> int:
         return await self._key.count(pb.KEY_KIND_SORTED_SET)
