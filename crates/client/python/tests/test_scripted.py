@@ -152,7 +152,7 @@ def test_an_item_that_fails_in_a_repeated_batch_may_have_been_applied(start: Sta
 def test_a_batch_with_a_failed_write_has_no_true_result(start: Start) -> None:
     error = pb.ErrorDetail(code="MER-2004", effect=pb.EFFECT_NOT_APPLIED)
     node = start(pb.BatchResponse(results=[{"ok": APPLIED}, {"error": error}]))
-    with pytest.raises(meridian.MeridianError, match="1 of 2 writes failed") as raised:
+    with pytest.raises(meridian.MeridianError, match="1 of 2 keys failed") as raised:
         table(node).batch([meridian.Put("a", "v"), meridian.Put("b", "v")])
     applied, failed = raised.value.results
     assert (raised.value.effect, applied, failed.code) == (Effect.UNKNOWN, True, "MER-2004")
@@ -164,6 +164,15 @@ def test_a_multi_get_asks_again_for_keys_that_did_not_fit(start: Start) -> None:
     node = start(pb.MultiGetResponse(results=[a, full]), pb.MultiGetResponse(results=[b]))
     assert [row.value for row in table(node).multi_get(["a", "b"])] == [b"1", b"2"]
     assert pb.MultiGetRequest.FromString(node.requests[1]).keys == [b"b"]
+
+
+def test_a_multi_get_raises_if_a_key_fails(start: Start) -> None:
+    failed = pb.GetResult(error=pb.ErrorDetail(code="MER-1009"))
+    node = start(pb.MultiGetResponse(results=[pb.GetResult(ok=read(b"1").result), failed]))
+    with pytest.raises(meridian.BatchError) as raised:
+        table(node).multi_get(["a", "b"])
+    row, error = raised.value.results
+    assert (row.value, error.code) == (b"1", "MER-1009")
 
 
 def test_the_put_of_an_item_is_repeated_with_its_write_id(start: Start) -> None:

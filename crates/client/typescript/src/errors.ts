@@ -49,17 +49,17 @@ export class RefusedError extends MeridianError {
   }
 }
 
-/** Some writes of `Table.batch` failed. The effect is `not_applied` only if none can have been applied. */
-export class BatchError extends MeridianError {
+/** Some keys of `Table.batch` or `Table.multiGet` failed. The effect is `not_applied` only if nothing can have been written. */
+export class BatchError<T = boolean> extends MeridianError {
   override readonly name = "BatchError";
 
   constructor(
-    /** The result or the error of each write, in order. */
-    readonly results: (boolean | MeridianError)[],
+    /** The result or the error of each key, in order. */
+    readonly results: (T | MeridianError)[],
   ) {
     const errors = results.filter((it) => it instanceof MeridianError);
-    const isClean = !results.includes(true) && errors.every((it) => it.effect === "not_applied");
-    super("batch_failed", `${errors.length} of ${results.length} writes failed: ${errors[0]?.message}`, {
+    const isClean = !results.some((it) => it === true) && errors.every((it) => it.effect === "not_applied");
+    super("batch_failed", `${errors.length} of ${results.length} keys failed: ${errors[0]?.message}`, {
       cause: errors[0],
       effect: isClean ? "not_applied" : "unknown",
       retryable: errors.every((it) => it.retryable),

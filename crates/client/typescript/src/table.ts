@@ -53,7 +53,7 @@ export class Table {
 
   /** Reads a key's values and the causal context that replaces them. */
   async get(key: Data): Promise<Row> {
-    if (isDotSegment(key)) return only(await this.multiGet([key]));
+    if (isDotSegment(key)) return only(await this.#multiGet([key]));
     const { values, context } = await this.#scope.call({ method: "GET", path: this.#scope.keyPath("kv", key) }, versioned);
     return new Row(bytes(key), values, context);
   }
@@ -87,8 +87,14 @@ export class Table {
     return (await this.#scope.call({ ...request, write: "once" }, json<"TouchResult">)).existed;
   }
 
-  /** Reads several keys. Returns the row or the error of each, in order. */
-  async multiGet(keys: readonly Data[]): Promise<(Row | MeridianError)[]> {
+  /** Reads several keys. Returns their rows in order, or throws a `BatchError` if some fail. */
+  async multiGet(keys: readonly Data[]): Promise<Row[]> {
+    const results = await this.#multiGet(keys);
+    if (!results.every((it) => it instanceof Row)) throw new BatchError(results);
+    return results;
+  }
+
+  async #multiGet(keys: readonly Data[]): Promise<(Row | MeridianError)[]> {
     if (keys.length === 0) return [];
     const names = keys.map(bytes);
     const request = post<"MultiGet">(`${this.#scope.path("kv")}:mget`, { keys: keys.map(toJson) });
@@ -97,7 +103,7 @@ export class Table {
     ));
     const unread = names.filter((_, index) => hasReason(rows[index], "answer_full"));
     if (unread.length === names.length) return rows;
-    const rest = await this.multiGet(unread);
+    const rest = await this.#multiGet(unread);
     return rows.map((row) => (hasReason(row, "answer_full") ? rest.shift()! : row));
   }
 

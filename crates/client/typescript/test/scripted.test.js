@@ -101,6 +101,11 @@ test("a multi-get asks again for keys that did not fit", async (t) => {
   assert.deepEqual((await table([node]).multiGet(["a", "b"])).map((it) => it.text), ["1", "2"]);
 });
 
+test("a multi-get throws if a key fails, whose error would read as a missing value", async (t) => {
+  const node = await start(t, answer({ results: [{ ok: { values: [{ value: "1" }] } }, { error: problem("not_merged") }] }));
+  await assert.rejects(table([node]).multiGet(["a", "b"]), ({ name, results }) => name === "BatchError" && results[0].text === "1");
+});
+
 test("below the quorum levels, the put of an item is repeated, but not a condition, a range delete or a decrement", async (t) => {
   const node = await start(t, LOST, answer({ applied: true }), LOST, LOST, LOST, LOST);
   const [items, counter] = [table([node]).at("ONE").partition("p"), table([node]).at("ONE").boundedCounter("n")];

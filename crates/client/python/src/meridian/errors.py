@@ -88,10 +88,10 @@ class ConflictError(MeridianError):
 
 
 class BatchError(MeridianError):
-    """Some writes of a batch failed. The effect is `NOT_APPLIED` only if none can have applied."""
+    """Some keys of `batch` or `multi_get` failed. `NOT_APPLIED` means that nothing was written."""
 
-    results: Sequence[bool | MeridianError] = ()
-    """The result or the error of each write, in order."""
+    results: Sequence[object] = ()
+    """The result or the `MeridianError` of each key, in order."""
 
 
 class CursorExpiredError(MeridianError):
@@ -184,14 +184,16 @@ def _from_detail(
     return error
 
 
-def _batch_results(results: Sequence[bool | MeridianError]) -> list[bool]:
-    """Raises if a write failed, because an error in the list would count as true."""
+def _batch_results[T](results: Sequence[T | MeridianError]) -> list[T]:
+    """Raises if a key failed, because an error in the list would count as true."""
     errors = [it for it in results if isinstance(it, MeridianError)]
+    others = [it for it in results if not isinstance(it, MeridianError)]
     if not errors:
-        return [it is True for it in results]
-    is_clean = True not in results and all(it.effect is Effect.NOT_APPLIED for it in errors)
+        return others
+    has_written = any(it is True for it in others)
+    is_clean = not has_written and all(it.effect is Effect.NOT_APPLIED for it in errors)
     error = BatchError(
-        f"{len(errors)} of {len(results)} writes failed: {errors[0]}",
+        f"{len(errors)} of {len(results)} keys failed: {errors[0]}",
         effect=Effect.NOT_APPLIED if is_clean else Effect.UNKNOWN,
         retryable=all(it.retryable for it in errors),
     )

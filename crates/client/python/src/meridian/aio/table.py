@@ -168,8 +168,8 @@ class Table:
         )
         return done.existed
 
-    async def multi_get(self, keys: Iterable[Data]) -> builtins.list[Row | MeridianError]:
-        """Reads several keys. Returns the row or the error of each, in order."""
+    async def multi_get(self, keys: Iterable[Data]) -> builtins.list[Row]:
+        """Reads several keys. Returns their rows in order, or raises `BatchError`."""
         if isinstance(keys, str | bytes):
             raise TypeError("expected several keys, not one")
         names = [_encode(it) for it in keys]
@@ -188,7 +188,7 @@ class Table:
                 if it.error.code == _ANSWER_FULL:
                     unread.append(key)
             pending = unread if len(unread) < len(pending) else []
-        return [results[it] for it in names]
+        return _batch_results([results[it] for it in names])
 
     async def batch(self, writes: Iterable[Put | Delete]) -> builtins.list[bool]:
         """Applies each write on its own. Returns the results of `put`, or raises `BatchError`."""
