@@ -4,6 +4,7 @@ import fnmatch
 import gc
 import pathlib
 import time
+import types
 
 import pytest
 import redis
@@ -34,6 +35,15 @@ def closed_connections_are_gone(request):
         client, deadline = request.getfixturevalue("r"), time.monotonic() + 2
         while len(client.client_list()) > 1 and time.monotonic() < deadline:
             time.sleep(0.01)
+
+
+@pytest.fixture(autouse=True)
+def reader_leaves_the_lock_longer(request, monkeypatch):
+    """These tests hang for good if their main thread misses a 10 ms pause of their reader."""
+    if request.node.nodeid.startswith("tests/test_pubsub.py::TestPubSubAutoReconnect"):
+        slower = types.SimpleNamespace(**vars(time))
+        slower.sleep = lambda seconds: time.sleep(max(seconds, 0.25))
+        monkeypatch.setattr(request.module, "time", slower)
 
 
 def left_out():
