@@ -199,7 +199,8 @@ class Client:
         new = client_pb2.CreateKeyspaceRequest(
             name=name, replication=replication, if_not_exists=True
         )
-        await self._caller.call("Admin/CreateKeyspace", new, client_pb2.CreatedResponse, writes=True)
+        created = client_pb2.CreatedResponse
+        await self._caller.call("Admin/CreateKeyspace", new, created, writes=True)
 
     async def _create(self, new: _NewTable) -> None:
         repeat = Repeat.ANYWHERE if new.if_not_exists else Repeat.NEVER
