@@ -88,7 +88,7 @@ test("keys and values with HTML stay text, and binary siblings resolve exactly",
   }));
 
 test("a partition is browsed and edited, and a concurrent write is not overwritten", () =>
-  withPage(browser, `${cluster.url}#keys`, {}, async (page) => {
+  withPage(browser, `${cluster.url}#keys`, { expected: /409.*items/ }, async (page) => {
     await page.getByText("New table").click();
     await page.getByLabel("Table name").fill("app.chat");
     await page.getByLabel("Policy").selectOption("siblings with sort keys");
@@ -191,7 +191,7 @@ test("a failing merge is found, and resolved without its bad value", () =>
   }));
 
 test("a bounded counter is created, shared and spent, with all its digits", () =>
-  withPage(browser, `${cluster.url}#keys/redis.db0/stock`, {}, async (page) => {
+  withPage(browser, `${cluster.url}#keys/redis.db0/stock`, { expected: /409.*bounded-counters/ }, async (page) => {
     const [us, eu] = ["us", "eu"].map((name) => region(page, `Client in ${name}`));
     const change = async (editor, action, amount) => {
       await editor.getByLabel("Amount").fill(amount);

@@ -38,6 +38,17 @@ const asUser = (user, hash, steps) =>
     await steps(page);
   });
 
+test("a page without TLS beyond loopback sends a password only if told to", () => {
+  const prepare = (page) => page.addInitScript(() => Object.defineProperty(globalThis, "isSecureContext", { value: false }));
+  return withPage(browser, `${cluster.url}#keys/app.notes/k`, { expected: /401/, prepare }, async (page) => {
+    await logIn(page, "reader");
+    assert.equal(await page.locator("form:invalid").count(), 1);
+    await page.getByLabel("Send it in plaintext").check();
+    await logIn(page, "reader");
+    await showsValues(region(page, "Value"), ["one", "two"]);
+  });
+});
+
 test("a reader sees siblings but no way to change them", () =>
   asUser("reader", "#keys/app.notes/k", async (page) => {
     await showsValues(region(page, "Value"), ["one", "two"]);

@@ -85,8 +85,8 @@ export async function request(path, { method, json, body, context, via, changes,
   if (response.status === 401 && !via) connection.needsLogin = true;
   const mergeFault = response.headers.get("Meridian-Merge-Fault");
   if (mergeFault) onMergeFault?.(describeMergeFault(mergeFault));
-  // `/health` reports a failed check with status 503.
-  if (response.ok || (path === "health" && !reply.detail)) return reply;
+  // A refused write comes with status 409, and a failed check of `/health` with 503.
+  if (response.ok || reply.applied === false || (path === "health" && !reply.detail)) return reply;
   throw new Error(reply.detail ?? `HTTP ${response.status}`);
 }
 
