@@ -49,7 +49,7 @@ fn indexed(cluster: Cluster) -> Cluster {
 }
 
 fn change(cluster: &Cluster, change: TableChange) {
-    let change = ChangeTable { name: cities(), change, if_exists: false, force: false };
+    let change = ChangeTable { name: cities(), change, if_exists: false, force: true };
     cluster.world.run(cluster.call(1, Request::ChangeTable(change))).unwrap();
 }
 
