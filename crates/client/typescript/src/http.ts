@@ -94,8 +94,8 @@ export class Http {
     const code = headers.get("meridian-error");
     // Siblings and a missing key are results of a read.
     if (status <= 300 || code === "MER-0006") return;
-    // The caller decodes a refused command, which has no error code.
-    if (status === 409 && !code && request.write === "command") return;
+    // Only these routes answer a refused write with 409 and no error code, and their callers decode it.
+    if (status === 409 && !code && request.write === "command" && /^(batches|bounded-counters|items)\b/.test(request.path)) return;
     // A proxy may fail after it has passed the request on.
     if (!code) throw new MeridianError("bad_response", `${endpoint.url} answered HTTP ${status}`, { effect: effectOf(request), retryable: status >= 500 });
     throw fromProblem(json<"Problem">({ body: await this.read(exchange, request) }));

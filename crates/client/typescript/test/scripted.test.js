@@ -39,6 +39,11 @@ test("a partial context is reported before the write returns", async (t) => {
   assert.deepEqual(reports, [{ table: "app.kv", key: "a;+", keys: 2 }]);
 });
 
+test("a proxy's 409 is no result of an increment", async (t) => {
+  const node = await start(t, answer({ value: 1 }, 409));
+  await assert.rejects(table([node]).at("ONE").counter("n").increment(), { reason: "bad_response", effect: "unknown" });
+});
+
 test("below the quorum levels, an increment moves on only while nothing can have been applied", async (t) => {
   const nodes = [await start(t), await start(t, refuse("stopping")), await start(t, answer("", 502)), await start(t)];
   nodes[0].stop();
