@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use meridian_service::{ChangeTable, Outcome, Request, TableChange};
+use meridian_service::{ChangeTable, Request, TableChange};
 use meridian_types::{Compaction, Compression, OnMergeFault, TableEdit, TableMerge, TableName};
 use serde_json::json;
 
@@ -10,7 +10,7 @@ use super::confirm::confirm;
 use super::connect::{ConnectArgs, Session, duration};
 use super::merge::trial::TrialArgs;
 use super::output::{Failure, Output};
-use super::schema::{is_new, millis};
+use super::schema::{describe, is_new, millis};
 use super::table_settings;
 
 #[derive(Debug, Args)]
@@ -88,12 +88,7 @@ impl AlterArgs {
         if function == "none" {
             return Ok(Some(TableEdit::Merge(None)));
         }
-        let table =
-            session.ask(Request::DescribeTable(self.name.clone()), |outcome| match outcome {
-                Outcome::Table(view) => Some(view.def),
-                _ => None,
-            });
-        let table = table.await?;
+        let table = describe(session, &self.name).await?.def;
         self.trial.check_table(session, &table, &function, output).await?;
         let present = table.options.merge.map(|it| it.on_fault);
         let on_fault = self.on_merge_fault.or(present).unwrap_or_default();

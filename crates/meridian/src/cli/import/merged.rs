@@ -11,7 +11,9 @@ use meridian_types::catalog::Version;
 use meridian_types::{TableDef, TableOptions, TableSettings};
 
 use crate::cli::connect::Session;
-use crate::cli::merge::{Function, active_module, fetch_module, modules_of};
+use crate::cli::merge::{
+    Function, active_function, active_module, all_functions, fetch_module, modules_of,
+};
 use crate::cli::output::Failure;
 use crate::cli::{kv, table_settings};
 
@@ -80,10 +82,7 @@ pub(super) async fn validator(
     if !TableSettings::new(settings, Version::default()).validates() {
         return Ok(None);
     }
-    let function = match active_module(&modules_of(session, &name).await?) {
-        Some(module) => Some(fetch_module(session, &name, module).await?.0),
-        None => builtin(&name).map(Function::Builtin),
-    };
+    let function = active_function(session, &name, &all_functions(session).await?).await?;
     Ok(function.map(callable))
 }
 

@@ -150,7 +150,7 @@ pub(super) async fn current_function(
 }
 
 /// The active version of a registered function, or the built-in of that name.
-pub(super) async fn active_function(
+pub(in crate::cli) async fn active_function(
     session: &Session,
     name: &str,
     functions: &[FunctionView],

@@ -138,7 +138,7 @@ pub(super) async fn ask(
 }
 
 /// The registered functions.
-pub(super) async fn all(session: &Session) -> Result<Vec<FunctionView>, Failure> {
+pub(in crate::cli) async fn all(session: &Session) -> Result<Vec<FunctionView>, Failure> {
     send(MergeFunctions::List, session).await
 }
 
