@@ -57,8 +57,9 @@ impl Client<'_> {
             && !call.is_serial()
             && self.draw.below(2) == 0;
         self.send(&mut call, &mut target, over_resp).await;
-        call.ended = self.run.now();
         self.session = self.run.objects.lock().finish(&mut call, target).or(self.session.take());
+        // A read shows only the updates that `finish` has seen, so an update must not end earlier.
+        call.ended = self.run.now();
         self.run.record(call);
     }
 
