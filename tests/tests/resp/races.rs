@@ -284,6 +284,33 @@ fn a_later_write_implies_the_earlier_ones(clients: &mut [Client]) {
     });
 }
 
+fn a_later_read_sees_what_an_earlier_one_implies(clients: &mut [Client]) {
+    // The earlier read is the slower one, because it first fetches a large hash.
+    for part in 0..21 {
+        let fields: Vec<_> = (0..500).map(|n| format!("f{part}:{n} 0")).collect();
+        assert_eq!(clients[0].tell(&format!("HSET slow {}", fields.join(" "))), Integer(500));
+    }
+    clients[0].tell("HSET slow the-last-field 0");
+    let write = |n| format!("SET quick {n};HSET slow the-last-field {n}");
+    while_writing(clients, (100, write), |client| {
+        let replies = client.pipeline("HVALS slow;GET quick");
+        assert!(replies[1].number() >= replies[0].items()[10_500].number());
+    });
+
+    // A run of `GET`s is one batch. Every other key is missing for a part of each round.
+    let write = |n| {
+        let sets =
+            (0..12).rev().map(|key| format!("SET run:{key} {n};DEL gap:{key};SET gap:{key} 1"));
+        Vec::from_iter(sets).join(";PING;")
+    };
+    let read = Vec::from_iter((0..12).map(|key| format!("GET run:{key}"))).join(";");
+    while_writing(clients, (40, write), |client| {
+        let mut seen = client.pipeline(&read.replace("GET run:6", "GET gap:6;GET run:6"));
+        seen.remove(6);
+        assert!(seen.iter().map(Value::number).is_sorted(), "{seen:?}");
+    });
+}
+
 fn a_pipelined_unlock_follows_the_write(clients: &mut [Client]) {
     both(clients, |client, _| {
         for _ in 0..150 {
@@ -391,6 +418,7 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         readers_see_whole_commands_across_pages,
         readers_see_whole_transactions,
         a_later_write_implies_the_earlier_ones,
+        a_later_read_sees_what_an_earlier_one_implies,
         a_pipelined_unlock_follows_the_write,
         watch_loses_no_update,
         watch_loses_no_update_on_an_lww_table_at_one,

@@ -13,6 +13,7 @@ use meridian_types::ConflictPolicy;
 
 use super::executor::{Executor, Task};
 use super::multi::plain::items_of;
+use super::ordered_reads::read_in_order;
 use super::pipeline::{KEYS_BESIDE_OTHERS, Pipeline};
 use crate::codec::args::RawCommand;
 use crate::codec::batch::FrameBatch;
@@ -25,6 +26,8 @@ use crate::commands::spec::{Command, find_command};
 
 /// The most commands in a transaction. Other clients of the vnode wait while it is evaluated.
 const MAX_COMMANDS: usize = 128;
+/// The most reads in a batch of an ordered pipeline, where no other batch runs beside it.
+const MAX_READS: usize = 64;
 /// The size limit of a batch. It is far below the limits of a transaction, so commands that would
 /// succeed one by one also succeed together.
 const MAX_BYTES: usize = 32 << 10;
@@ -87,8 +90,8 @@ impl<'a> Batcher<'a> {
             }
             None => {
                 let room = front.limits().pipeline.saturating_sub(pipeline.len());
-                let most =
-                    room.min(next.frames.len() + 1).min(KEYS_BESIDE_OTHERS).min(front.max_batch());
+                let most = if is_ordered && !writes { MAX_READS } else { KEYS_BESIDE_OTHERS };
+                let most = most.min(room).min(next.frames.len() + 1).min(front.max_batch());
                 (most > 1 && can_share_admission(front, task)).then_some(())?;
                 let (requests, replies) = (Vec::with_capacity(most), Vec::with_capacity(most));
                 (Contents::Requests { requests, replies, is_ordered }, most)
@@ -163,11 +166,15 @@ impl<'a> Batcher<'a> {
             Contents::Requests { requests, replies, is_ordered } => {
                 let flags = Flags::BUNDLE | (Flags::WRITE | Flags::ONE_WRITE).when(writes);
                 Plan::on_keys(keys, flags, async move |db, _| {
-                    let (caller, in_order) = (db.caller()?, is_ordered && writes);
-                    let mut results = caller
-                        .front
-                        .call_all(caller.principal, caller.context, requests, in_order)
-                        .await;
+                    let caller = db.caller()?;
+                    let (front, principal) = (caller.front, caller.principal);
+                    let call =
+                        |all, in_turn| front.call_all(principal, caller.context, all, in_turn);
+                    let mut results =
+                        match is_ordered && !writes && front.batches_ordered_writes(db.table) {
+                            true => Box::pin(read_in_order(&requests, call)).await,
+                            false => call(requests, is_ordered).await,
+                        };
                     // The executor then knows that it must create the database again.
                     if results.iter().all(|it| matches!(it, Err(RequestError::UnknownTable(_)))) {
                         results.pop().transpose()?;

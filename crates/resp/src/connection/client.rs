@@ -537,13 +537,13 @@ impl<'a> Connection<'a> {
         }
         let (plan, commands) = (&task.plan, task.commands);
         self.keys.clear();
-        // An ordered pipeline needs only the number of keys.
-        let is_ordered = self.pipeline.is_ordered();
-        plan.each_key(|key| {
-            if self.keys.len() <= KEYS_BESIDE_OTHERS {
-                self.keys.push(if is_ordered { 0 } else { xxh3_64(key) });
-            }
-        });
+        if !self.pipeline.is_ordered() {
+            plan.each_key(|key| {
+                if self.keys.len() <= KEYS_BESIDE_OTHERS {
+                    self.keys.push(xxh3_64(key));
+                }
+            });
+        }
         let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));
         let publishes = plan.has(Flags::PUBLISHES);
         let mut run = executor.start(task);

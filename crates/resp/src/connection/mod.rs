@@ -9,7 +9,8 @@ pub(crate) mod fuzzing;
 pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
-pub(crate) mod pipeline;
+pub(crate) mod ordered_reads;
+mod pipeline;
 pub(crate) mod read_ahead;
 pub(crate) mod server;
 #[cfg(test)]

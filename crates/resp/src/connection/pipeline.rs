@@ -2,9 +2,9 @@
 //!
 //! The connection polls a command once where it was read: on one node most reads are done then,
 //! and cost no task and no wake-up. What has to wait moves into a set that is woken one by one.
-//! By default a write runs alone, so that other clients see a connection's writes in their order,
-//! unless it is [sequenced](meridian_service::Service::start_write); consecutive reads overlap. In
-//! the unordered mode only commands that share a key wait.
+//! By default a command runs alone, so that a connection's commands take effect in their order,
+//! unless it is a [sequenced](meridian_service::Service::start_write) write. In the unordered mode
+//! only commands that share a key wait.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -99,7 +99,7 @@ pub(crate) struct Pipeline<'a> {
     first: u64,
     running: PollSet<Running<'a>>,
     held: Vec<Held>,
-    /// The command that runs alone.
+    /// The command of an unordered pipeline that runs alone.
     alone: Option<u64>,
     /// How many of the running commands are sequenced.
     sequenced: usize,
@@ -167,15 +167,15 @@ impl<'a> Pipeline<'a> {
         if active == 0 || plan.has(Flags::BARRIER) {
             return active > 0;
         }
-        let (writes, mut keys, mut in_use) = (plan.is_exclusive(), 0, self.alone.is_some());
         if self.is_ordered && self.sequenced > 0 {
             let may_follow =
                 self.sequenced == active && plan.has(Flags::GROUPED | Flags::ONE_WRITE);
             return !may_follow || self.sequenced == MAX_SEQUENCED;
         }
         if self.is_ordered {
-            return in_use || writes;
+            return true;
         }
+        let (writes, mut keys, mut in_use) = (plan.is_exclusive(), 0, self.alone.is_some());
         plan.each_key(|key| {
             keys += 1;
             if !in_use && keys <= KEYS_BESIDE_OTHERS {
@@ -216,7 +216,7 @@ impl<'a> Pipeline<'a> {
     ) {
         let number = self.first + self.slots.len() as u64;
         let Claim { keys, writes, is_sequenced, is_applied, commands } = claim;
-        if self.is_ordered && writes || keys.len() > KEYS_BESIDE_OTHERS {
+        if keys.len() > KEYS_BESIDE_OTHERS {
             self.alone = Some(number);
         }
         if !self.is_ordered {

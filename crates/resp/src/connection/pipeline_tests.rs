@@ -206,7 +206,7 @@ fn a_command_with_many_keys_runs_alone() {
 }
 
 #[test]
-fn by_default_only_reads_overlap() {
+fn by_default_no_commands_overlap() {
     let gate = Gate::shut(2);
     let waker = noop_waker();
     let mut cx = Context::from_waker(&waker);
@@ -221,7 +221,7 @@ fn by_default_only_reads_overlap() {
         };
         start(&mut pipeline, claim, gated(gate.clone(), n, &first), &mut out);
         assert!(pipeline.must_wait(&put(2)));
-        assert_eq!(pipeline.must_wait(&get(2)), first.writes());
+        assert!(pipeline.must_wait(&get(2)));
         gate.lock().open(n);
         assert!(pipeline.poll_ended(&mut cx).is_ready());
         assert!(!pipeline.must_wait(&put(2)));

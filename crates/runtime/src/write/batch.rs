@@ -165,7 +165,7 @@ impl RequestPath {
         results.into()
     }
 
-    /// Starts to load the rows that these writes will read on this node.
+    /// Starts to load the rows that these commands will read on this node.
     fn prefetch(&self, commands: &[Command]) -> Option<Prefetch> {
         let mut rows = Vec::new();
         for command in commands {
@@ -174,6 +174,7 @@ impl RequestPath {
                 Command::Program(transaction) => rows.extend(wanted_by(&table, transaction)),
                 Command::Value(it)
                     if table.is_typed()
+                        || !it.action.writes()
                         || it.condition.is_some()
                         || RowEvaluator::must_read(&table, it) =>
                 {
