@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 /// How many of an article one device added, and how many of those any device removed.
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct Count {
     added: u64,
     removed: u64,

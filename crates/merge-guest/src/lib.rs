@@ -24,8 +24,8 @@ use serde::de::DeserializeOwned;
 /// `Result<T, impl Display>`. For another encoding, write `export!(bytes = merge, samples = [...])`
 /// with a function from `Vec<Vec<u8>>` to `Vec<u8>` or such a `Result`.
 ///
-/// An error or a sibling that does not parse rejects the merge. The siblings then stay stored, and
-/// readers are told the reason.
+/// An error, or a sibling that does not parse or has a field that `T` lacks, rejects the merge. The
+/// siblings then stay stored, and readers are told the reason.
 #[macro_export]
 macro_rules! export {
     (bytes = $merge:expr, samples = [$($sample:expr),* $(,)?] $(,)?) => {
@@ -106,17 +106,15 @@ impl<T, E: Display> Merged<T> for Result<T, E> {
 /// Runs a merge function on JSON siblings as the module does, for example in a unit test.
 ///
 /// # Errors
-/// A sibling is not a `T`, or the function rejects the siblings.
+/// A sibling is not a `T` or has a field that `T` lacks, or the function rejects the siblings.
 pub fn merge_json<T: Serialize + DeserializeOwned, R: Merged<T>>(
     merge: impl FnOnce(Vec<T>) -> R,
     siblings: &[impl AsRef<[u8]>],
 ) -> Result<Vec<u8>, String> {
     let parse = |(index, sibling): (usize, &[u8])| {
         // One check of the whole text costs less fuel than serde's check of each string.
-        let parsed = match str::from_utf8(sibling) {
-            Ok(text) => serde_json::from_str(text),
-            Err(_) => serde_json::from_slice(sibling),
-        };
+        let parsed =
+            str::from_utf8(sibling).map_err(|error| error.to_string()).and_then(parse_whole);
         parsed.map_err(|error| format!("sibling {}: {error}", index + 1))
     };
     let siblings = siblings.iter().map(AsRef::as_ref).enumerate().map(parse);
@@ -127,6 +125,16 @@ pub fn merge_json<T: Serialize + DeserializeOwned, R: Merged<T>>(
         std::mem::forget(merged);
     }
     encoded.map_err(|error| format!("cannot encode the result: {error}"))
+}
+
+/// Rejects unknown fields, because the merged value would silently lack them.
+fn parse_whole<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    let (mut parser, mut unknown) = (serde_json::Deserializer::from_str(text), None);
+    let parsed = serde_ignored::deserialize(&mut parser, |path| {
+        unknown.get_or_insert_with(|| path.to_string());
+    });
+    let value = parsed.and_then(|it| parser.end().map(|()| it)).map_err(|it| it.to_string())?;
+    unknown.map_or(Ok(value), |path| Err(format!("unknown field `{path}`")))
 }
 
 /// Version 1 of the module interface. Each merge runs in a new instance, so nothing is freed.

@@ -1,8 +1,7 @@
 use serde::{Deserialize, Serialize};
 
-/// Without `deny_unknown_fields`, a merge would drop the fields that this type lacks.
 #[derive(Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct Player {
     badges: Vec<String>,
     best_score: u64,

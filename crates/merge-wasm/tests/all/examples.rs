@@ -93,3 +93,17 @@ fn a_ledger_keeps_every_payment() {
     let both = ledger.merge(&[long('a'), long('b')]).unwrap();
     assert_eq!(both.len(), 2 * long('a').len());
 }
+
+#[test]
+fn a_rust_function_rejects_the_fields_that_its_type_would_drop() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Score {
+        best: u32,
+    }
+    let first = |mut siblings: Vec<Vec<Score>>| siblings.remove(0);
+    let merge = |sibling: &str| meridian_merge_guest::merge_json(first, &["[]", sibling]);
+    assert_eq!(merge(r#"[{"best":1}]"#), Ok(b"[]".into()));
+    let why = merge(r#"[{"best":1,"level":3}]"#).unwrap_err();
+    assert!(why.starts_with("sibling 2: unknown field `0.level`"), "{why}");
+    assert!(merge("[] x").unwrap_err().contains("trailing characters"));
+}
