@@ -173,6 +173,13 @@ impl MergeFn for MergeModule {
         }
     }
 
+    fn admit(&self, values: &[Bytes]) -> Result<(), MergeFault> {
+        match &self.code {
+            Code::Rules(rules) => rules.admit(values),
+            _ => self.merge(values).map(drop),
+        }
+    }
+
     fn is_total(&self) -> bool {
         !matches!(&self.code, Code::Rules(rules) if !rules.is_total())
     }

@@ -33,6 +33,7 @@ pub mod laws;
 mod log;
 mod number;
 mod rules;
+mod scalar;
 mod time;
 
 use bytes::Bytes;
@@ -63,6 +64,15 @@ pub trait MergeFn: Send + Sync {
     /// # Errors
     /// Why there is no merged value. The siblings stay as they are, stored and readable.
     fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault>;
+
+    /// Decides whether a put may add its value to the one that a key has. It may refuse more than
+    /// [`Self::merge`], which must also cope with what is stored already.
+    ///
+    /// # Errors
+    /// Why the values do not belong together.
+    fn admit(&self, values: &[Bytes]) -> Result<(), MergeFault> {
+        self.merge(values).map(drop)
+    }
 
     /// Values that show what the function takes. [`laws::check`] begins with them.
     fn samples(&self) -> Vec<Bytes> {

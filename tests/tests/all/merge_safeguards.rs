@@ -128,6 +128,37 @@ async fn a_value_that_cannot_merge_with_the_stored_ones_is_refused() -> Result<(
     site.succeeds("item delete app.games ann --all");
     site.succeeds(other_kind);
 
+    site.succeeds(&format!("merge register deep {}", site.file("deep.json", r#"{"*": "deep"}"#)));
+    for (function, number, other) in [
+        ("max", "12", "n/a"),
+        ("min", "12", "n/a"),
+        ("deep-merge-json", r#"{"a":{"n":12}}"#, r#"{"a":{"n":"n/a"}}"#),
+        ("deep", r#"{"a":{"n":12}}"#, r#"{"a":7}"#),
+    ] {
+        let table = function.replace('-', "_");
+        site.succeeds(&format!("table create app.{table} --policy merge:{function}"));
+        for (key, [first, second]) in [("a", [number, other]), ("b", [other, number])] {
+            let path = format!("{table}/{key}");
+            assert_eq!([first, first].map(|it| site.put(&path, it).0), [204; 2]);
+            let (status, why) = site.put(&path, second);
+            assert!(status == 400 && why.contains("a number"), "{path}: {status} {why}");
+        }
+        // Values that are stored already, or were written concurrently, still merge.
+        site.succeeds(&format!("table alter app.{table} --set validate=false"));
+        assert_eq!(site.put(&format!("{table}/a"), other).0, 204);
+        assert!([number, other].contains(&site.get(&format!("{table}/a")).as_str()));
+    }
+
+    for (table, [nine, ten]) in [
+        ("max", ["9\n", "10\n"]),
+        ("deep_merge_json", [r#"{"n":"9"}"#, r#"{"n":"10"}"#]),
+        ("deep", [r#"{"n":"9"}"#, r#"{"n":10}"#]),
+    ] {
+        let path = format!("{table}/spelled");
+        assert_eq!([nine, ten].map(|it| site.put(&path, it).0), [204; 2], "{table}");
+        assert_eq!(site.get(&path), ten);
+    }
+
     site.succeeds("table create app.old --policy lww");
     site.put("old/bob", "no JSON");
     let export = site.cluster.folder().join("export").display().to_string();

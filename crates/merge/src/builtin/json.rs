@@ -6,13 +6,17 @@
 //!
 //! A join only grows: it cannot know that an element or field which one side lacks was removed there.
 
+use std::cmp::max_by;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::mem::discriminant;
 
 use bytes::Bytes;
 
 use crate::MergeFault;
 use crate::json::Json;
+use crate::rules::path_of;
+use crate::scalar::Scalar;
 
 pub(super) fn union(siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
     merged(siblings, |document| match document {
@@ -93,6 +97,29 @@ pub(crate) fn join_fields(
     mine
 }
 
+/// Finds a field that [`join`] would drop for one of another kind. `null` gives way to all.
+pub(crate) fn check_kinds(field: &str, mine: &Json, theirs: &Json) -> Result<(), String> {
+    match (mine, theirs) {
+        (Json::Object(mine), Json::Object(theirs)) => mine.iter().try_for_each(|(name, mine)| {
+            theirs.get(name).map_or(Ok(()), |theirs| check_kinds(name, mine, theirs))
+        }),
+        (Json::Null, _) | (_, Json::Null) => Ok(()),
+        _ if discriminant(mine) == discriminant(theirs) => Ok(()),
+        _ if [mine, theirs].iter().all(|it| matches!(Scalar::of(it), Scalar::Number(_))) => Ok(()),
+        _ => {
+            let what = match field {
+                "" => "the value".to_owned(),
+                _ => format!("`{}`", path_of("", field)),
+            };
+            Err(format!(
+                "{what} is {} in one sibling and {} in another",
+                mine.kind(),
+                theirs.kind()
+            ))
+        }
+    }
+}
+
 pub(crate) fn join(mine: Json, theirs: Json) -> Json {
     match (mine, theirs) {
         (Json::Object(mine), Json::Object(theirs)) => {
@@ -103,7 +130,12 @@ pub(crate) fn join(mine: Json, theirs: Json) -> Json {
             make_set(&mut mine);
             Json::Array(mine)
         }
-        // Of two kinds the higher one, of two scalars the greater: both is the order of `Json`.
+        // Only a string can mean something else than the order of `Json` says.
+        (mine, theirs)
+            if mine != theirs && [&mine, &theirs].iter().any(|it| matches!(it, Json::Text(_))) =>
+        {
+            max_by(mine, theirs, |a, b| Scalar::of(a).compare(Scalar::of(b)).then_with(|| a.cmp(b)))
+        }
         (mine, theirs) => mine.max(theirs),
     }
 }

@@ -17,7 +17,10 @@ mod tests;
 
 use bytes::Bytes;
 
+use crate::json::Json;
 use crate::{MergeFault, MergeFn, Strength};
+
+type KindsCheck = fn(&[u8], &[u8]) -> Result<(), MergeFault>;
 
 /// A merge function that is part of the program.
 #[derive(Debug)]
@@ -32,22 +35,21 @@ pub struct Builtin {
     function: fn(&[Bytes]) -> Result<Bytes, MergeFault>,
 }
 
-/// The functions that need no Cargo feature; [`builtins`] lists all. A name never changes its
-/// meaning, because nodes of two versions must answer alike.
+/// The functions that need no Cargo feature; [`builtins`] lists all. While nodes of two releases
+/// run, they answer alike only where a name has kept its meaning.
 pub const BUILTINS: [Builtin; 6] = [
     Builtin {
         name: "max",
         strength: Strength::Lattice,
-        about: "the largest value: numbers compare numerically and sort before other values, which \
-             compare bytewise",
-        samples: &[b"7", b"12", b"12.0", b"-3.5", b"abc", b"b", b""],
+        about: "the largest value: numbers by value, times by instant and other values by bytes",
+        samples: &[b"7", b"12", b"12.0", b"-3.5\n", b"2026-01-31T12:00:00Z", b"abc", b"b", b""],
         function: order::max,
     },
     Builtin {
         name: "min",
         strength: Strength::Lattice,
         about: "the smallest value, in the same order as `max`",
-        samples: &[b"7", b"12", b"12.0", b"-3.5", b"abc", b"b", b""],
+        samples: &[b"7", b"12", b"12.0", b"-3.5\n", b"2026-01-31T12:00:00Z", b"abc", b"b", b""],
         function: order::min,
     },
     Builtin {
@@ -71,7 +73,7 @@ pub const BUILTINS: [Builtin; 6] = [
         samples: &[
             br#"{"a":1,"b":{"c":[2,1]}}"#,
             br#"{"a":"x","b":{"c":[3],"d":null}}"#,
-            br#"{"b":7}"#,
+            br#"{"a":"10","b":7}"#,
             b"[1]",
         ],
         function: json::deep_merge,
@@ -114,11 +116,35 @@ impl Builtin {
     pub fn is_reserved(&self) -> bool {
         !matches!(self.name, "yjs" | "automerge")
     }
+
+    /// Whether it orders values of different kinds, which [`MergeFn::admit`] therefore refuses.
+    #[must_use]
+    pub fn compares_kinds(&self) -> bool {
+        self.kinds_check().is_some()
+    }
+
+    fn kinds_check(&self) -> Option<KindsCheck> {
+        match self.name {
+            "max" | "min" => Some(order::check_kinds),
+            "deep-merge-json" => Some(|a, b| {
+                json::check_kinds("", &Json::read(a)?, &Json::read(b)?)
+                    .map_err(MergeFault::NotUnderstood)
+            }),
+            _ => None,
+        }
+    }
 }
 
 impl MergeFn for Builtin {
     fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
         (self.function)(siblings)
+    }
+
+    fn admit(&self, values: &[Bytes]) -> Result<(), MergeFault> {
+        match (values, self.kinds_check()) {
+            ([stored, new], Some(check)) => check(stored, new),
+            _ => self.merge(values).map(drop),
+        }
     }
 
     fn samples(&self) -> Vec<Bytes> {

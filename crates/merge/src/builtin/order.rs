@@ -5,21 +5,17 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::MergeFault;
-use crate::number::Decimal;
+use crate::scalar::Scalar;
 
-/// Numbers by value, then every other value by its bytes. Equal numbers that are spelled differently
-/// are ordered by their bytes too: a tie that is not broken would leave the choice to chance.
+/// Equal numbers or times that are spelled differently are ordered by their bytes, like other values:
+/// a tie that is not broken would leave the choice to chance.
 fn compare(a: &Bytes, b: &Bytes) -> Ordering {
-    match (number(a), number(b)) {
-        (Some(mine), Some(theirs)) => mine.compare(&theirs).then_with(|| a.cmp(b)),
-        (Some(_), None) => Ordering::Less,
-        (None, Some(_)) => Ordering::Greater,
-        (None, None) => a.cmp(b),
-    }
+    Scalar::of_bytes(a).compare(Scalar::of_bytes(b)).then_with(|| a.cmp(b))
 }
 
-fn number(value: &[u8]) -> Option<Decimal<'_>> {
-    Decimal::read(std::str::from_utf8(value).ok()?)
+pub(super) fn check_kinds(a: &[u8], b: &[u8]) -> Result<(), MergeFault> {
+    let checked = Scalar::of_bytes(a).check_kinds(Scalar::of_bytes(b), || "the value".to_owned());
+    checked.map_err(MergeFault::NotUnderstood)
 }
 
 fn chosen(choice: Option<&Bytes>) -> Result<Bytes, MergeFault> {

@@ -36,6 +36,10 @@ fn one_of_the_values_by_its_order() {
         ("max", &["9", "10", "9.99"][..], "10"),
         ("min", &["9", "10", "-1e1"], "-1e1"),
         ("max", &["9", "n/a"], "n/a"),
+        ("max", &["9\n", "10\n"], "10\n"),
+        ("min", &[r#""9""#, r#""10""#], r#""9""#),
+        ("max", &["2026-01-01T10:00:00+02:00", "2026-01-01T09:00:00Z"], "2026-01-01T09:00:00Z"),
+        ("deep-merge-json", &[r#"{"n":"9"}"#, r#"{"n":"10"}"#, r#"{"n":8}"#], r#"{"n":"10"}"#),
         ("longest", &["abc", "zz", "abd"], "abd"),
     ] {
         assert_eq!(merged(name, siblings).as_deref(), Ok(expected), "{name} of {siblings:?}");

@@ -12,9 +12,15 @@ use crate::json::Json;
 #[derive(Default)]
 pub(super) struct Join {
     mismatch: OnceCell<String>,
+    is_strict: bool,
 }
 
 impl Join {
+    /// A join in which `deep` does not compare values of different kinds either.
+    pub(super) fn strict() -> Self {
+        Self { is_strict: true, ..Self::default() }
+    }
+
     pub(super) fn finish(self) -> Result<(), String> {
         self.mismatch.into_inner().map_or(Ok(()), Err)
     }
@@ -69,6 +75,13 @@ impl Join {
                     (mine, theirs) => self.values(name, rule, mine, theirs),
                 })
             }),
+            (Rule::Deep, mine, theirs)
+                if self.is_strict
+                    && let Err(why) = deep::check_kinds(name, &mine, &theirs) =>
+            {
+                self.mismatch.get_or_init(|| why);
+                mine
+            }
             // `union`, `deep` and `counter`.
             (_, mine, theirs) => deep::join(mine, theirs),
         }

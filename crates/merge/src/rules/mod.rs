@@ -19,6 +19,7 @@ use bytes::Bytes;
 use crate::builtin::json::join_all;
 use crate::json::Json;
 use crate::{MergeFault, MergeFn};
+use join::Join;
 
 /// A merge function for JSON objects, described by a rule per field.
 ///
@@ -97,17 +98,26 @@ impl Rules {
     }
 }
 
-impl MergeFn for Rules {
-    fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
+impl Rules {
+    fn join(&self, siblings: &[Bytes], join: Join) -> Result<Object, MergeFault> {
         let read = |sibling: &[u8]| {
             validate::document(&self.root, Json::read_strict(sibling)?)
                 .map_err(MergeFault::NotUnderstood)
         };
-        let join = join::Join::default();
         let merged =
             join_all(siblings, read, |mine, theirs| join.objects(&self.root, mine, theirs))?;
         join.finish().map_err(MergeFault::NotUnderstood)?;
-        Ok(Json::Object(merged.unwrap_or_default()).to_bytes())
+        Ok(merged.unwrap_or_default())
+    }
+}
+
+impl MergeFn for Rules {
+    fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
+        Ok(Json::Object(self.join(siblings, Join::default())?).to_bytes())
+    }
+
+    fn admit(&self, values: &[Bytes]) -> Result<(), MergeFault> {
+        self.join(values, Join::strict()).map(drop)
     }
 
     fn is_total(&self) -> bool {
@@ -120,7 +130,7 @@ impl MergeFn for Rules {
 }
 
 /// The path of a field for messages, shortened and without control characters.
-fn path_of(parent: &str, field: &str) -> String {
+pub(crate) fn path_of(parent: &str, field: &str) -> String {
     let field: String = field.chars().take(64).flat_map(char::escape_debug).collect();
     if parent.is_empty() { field } else { format!("{parent}.{field}") }
 }

@@ -74,6 +74,8 @@ impl Validator {
             Lifetime::After(_) if has_documents => return Err(expires_a_part()),
             _ => {}
         }
+        // A replica that hangs must leave the write time to reach the others.
+        let put = Put { budget: &put.budget.half(self.env.now()), ..put };
         let check = async |level| match has_documents {
             true => self.check_deadline(put, level).await,
             false => self.check_kinds(put, level).await,
@@ -113,10 +115,10 @@ impl Validator {
         })
     }
 
-    /// Rules accept a number or a text alone, but cannot compare one with the other.
+    /// A function may accept a number or a text alone, but have no meaningful order for the two.
     async fn check_kinds(&self, put: Put<'_>, level: ConsistencyLevel) -> Result<(), RequestError> {
         let Put { budget, table, function, value, .. } = put;
-        if self.merger.is_total(function) {
+        if !self.merger.compares_kinds(function) {
             return Ok(());
         }
         let key = &put.row_name();

@@ -34,6 +34,17 @@ pub(super) enum Code {
     Module(Box<MergeModule>),
 }
 
+impl Code {
+    /// The function, if it must see a key's value to judge a put.
+    fn comparer(&self) -> Option<&dyn MergeFn> {
+        match self {
+            Self::Builtin(builtin) if builtin.compares_kinds() => Some(*builtin),
+            Self::Module(module) if !module.is_total() => Some(&**module),
+            _ => None,
+        }
+    }
+}
+
 /// A version of a function that is ready to run.
 pub(super) struct Loaded {
     pub(super) name: String,
@@ -124,21 +135,26 @@ impl Merger {
         .await
     }
 
-    /// Whether a function merges all values that it accepts one by one.
-    pub(crate) fn is_total(&self, function: &str) -> bool {
-        let is_partial = |it: Arc<Loaded>| matches!(&it.code, Code::Module(it) if !it.is_total());
-        !self.functions.serving(function).is_ok_and(is_partial)
+    /// Whether a function may refuse two values that it accepts one by one.
+    pub(crate) fn compares_kinds(&self, function: &str) -> bool {
+        self.functions.serving(function).is_ok_and(|it| it.code.comparer().is_some())
     }
 
-    /// Calls a function with a new value. Values rarely repeat, so the result is not cached.
+    /// Calls a function with a new value, which may follow the key's own. Values rarely repeat, so
+    /// the result is not cached.
     pub(crate) async fn validate(
         self: &Arc<Self>,
         function: &str,
         values: Vec<Bytes>,
     ) -> Result<(), MergeFault> {
         let (function, bytes) = (self.active(function).await?, total_bytes(&values));
-        let call = move |this: &Self, function: &Loaded, memory: &Memory| {
-            this.call(function, &values, memory).0
+        let call = move |this: &Self, function: &Loaded, memory: &Memory| match function
+            .code
+            .comparer()
+            .filter(|_| values.len() > 1)
+        {
+            Some(comparer) => comparer.admit(&values).map(|()| Bytes::new()),
+            None => this.call(function, &values, memory).0,
         };
         let result = match function.runs_inline(bytes) {
             true => call(self, &function, &Memory::default()),
