@@ -32,4 +32,4 @@ pub use export::{Compression, ExportWriter, Header, Merge, MergeFn, Origin, Resi
 pub use input::Input;
 pub use items::{EncodeSortKey, sort_key_of};
 pub use source::{Checked, Format, Item, Items, ReadOptions, Source};
-pub use table::{Backslashes, TableSyntax};
+pub use table::{Backslashes, Spaces, TableSyntax};

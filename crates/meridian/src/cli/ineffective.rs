@@ -62,10 +62,14 @@ fn reason(path: &[&str], arg: &Arg, matches: &ArgMatches) -> Option<&'static str
         {
             "on a Redis URL"
         }
-        (["import"], "separator" | "header_line" | "columns" | "no_quotes" | "backslashes")
-            if value("key").is_none() || lower("format")? == "json" =>
-        {
+        (
+            ["import"],
+            "separator" | "header_line" | "columns" | "no_quotes" | "backslashes" | "spaces",
+        ) if value("key").is_none() || lower("format").is_some_and(|it| it == "json") => {
             "without a CSV file and --key"
+        }
+        (["import"], "spaces") if lower("backslashes")? != "literal" => {
+            "on a file with escapes, whose spaces are always kept"
         }
         (
             ["import"],

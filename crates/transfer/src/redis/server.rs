@@ -193,3 +193,21 @@ fn slot_range(row: Vec<Value>, seed: &str) -> Option<(Endpoint, u16, u16)> {
     let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| seed.to_owned());
     Some(((host, from_redis_value(primary.next()?).ok()?), first, last))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_password_is_not_sent_in_plaintext_unless_that_is_allowed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let url = format!("redis://:secret@{}", listener.local_addr().unwrap());
+        let server = RedisServer::new(&url, None, RedisTls::default()).unwrap();
+        let refusal = server.connect(&server.seed()).err().unwrap().to_string();
+        assert!(refusal.contains("--allow-plaintext-login"), "{refusal}");
+        assert!(listener.accept().is_err());
+    }
+}

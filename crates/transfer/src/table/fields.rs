@@ -18,11 +18,32 @@ const AMBIGUOUS_BACKSLASH: &str = "a backslash may be an escape; pass --backslas
     to keep backslashes as they are, `escaped` if two stand for one, or `escaped-twice` if four do \
     (cqlsh on Python 3.10 or later)";
 
+/// The sides on which fields have spaces.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Padding {
+    before: bool,
+    after: bool,
+}
+
+impl Padding {
+    /// Whether a field has spaces only on these sides.
+    pub(super) fn explains(self, field: &[u8]) -> bool {
+        let field = if self.before { field.trim_ascii_start() } else { field };
+        let field = if self.after { field.trim_ascii_end() } else { field };
+        field == field.trim_ascii()
+    }
+}
+
+#[derive(Default)]
 pub(super) struct Row {
     /// The line on which it starts.
     pub(super) line: u64,
     /// Without the spaces around each, unless those are quoted or the file uses escapes.
     pub(super) fields: Vec<Vec<u8>>,
+    /// The column and the whole text of each unquoted field that has lost spaces.
+    pub(super) untrimmed: Vec<(usize, Vec<u8>)>,
+    /// The spaces around its fields, which may be outside their quotes.
+    pub(super) padding: Padding,
     /// Why the fields cannot be trusted.
     pub(super) fault: Option<String>,
 }
@@ -47,6 +68,8 @@ pub(super) struct Rows<R> {
     backslashes: Option<Backslashes>,
     has_lone_backslash: bool,
     line: u64,
+    /// The number of spaces that were skipped before the current field.
+    indent: usize,
     /// The current field as it is written, and without its quoting.
     raw: Vec<u8>,
     content: Vec<u8>,
@@ -71,6 +94,7 @@ impl<R: BufRead> Rows<R> {
             backslashes,
             has_lone_backslash: false,
             line: 1,
+            indent: 0,
             raw: Vec::new(),
             content: Vec::new(),
         }
@@ -116,23 +140,25 @@ impl<R: BufRead> Rows<R> {
                 return Ok(true);
             }
             self.line += u64::from(byte == b'\n');
+            self.indent = if byte == b' ' { self.indent + 1 } else { 0 };
             self.input.consume(1);
         }
         Ok(false)
     }
 
     fn read_row(&mut self) -> Result<Row> {
-        let mut row = Row { line: self.line, fields: Vec::new(), fault: None };
+        let mut row = Row { line: self.line, ..Row::default() };
         let mut room = Limits::DEFAULT.value_bytes;
         loop {
             // The parser recognizes a quote only as the first byte of a field.
             self.skip(b" ")?;
             let line = self.line;
-            let is_last = self.read_field(room);
+            let is_last = self.read_field(room.saturating_sub(self.indent));
             // An escaped quote that was read as a real one can be the cause of an error.
             self.check_backslashes(line)?;
             let is_last = is_last?;
-            room = room.saturating_sub(self.raw.len());
+            room = room.saturating_sub(self.indent + self.raw.len());
+            self.note_spaces(&mut row);
             let field = match self.has_escapes() {
                 true => self.unescaped(),
                 false => self.unquoted().map(<[u8]>::to_vec),
@@ -158,6 +184,24 @@ impl<R: BufRead> Rows<R> {
                 return Err(at_line(row.line, format!("more than {MAX_COLUMNS} columns")));
             }
         }
+    }
+
+    /// Records the spaces around the current field, before that joins the row.
+    fn note_spaces(&mut self, row: &mut Row) {
+        let indent = std::mem::take(&mut self.indent);
+        if self.has_escapes() || indent == 0 && self.raw.trim_ascii() == self.raw {
+            return;
+        }
+        row.padding.before |= indent > 0 || self.raw.trim_ascii_start() != self.raw;
+        row.padding.after |= self.raw.trim_ascii_end() != self.raw;
+        if !self.is_quoted() {
+            row.untrimmed
+                .push((row.fields.len(), [&b" ".repeat(indent), &self.content[..]].concat()));
+        }
+    }
+
+    fn is_quoted(&self) -> bool {
+        self.has_quotes && self.raw.starts_with(b"\"")
     }
 
     fn check_backslashes(&mut self, line: u64) -> Result<()> {
@@ -216,10 +260,10 @@ impl<R: BufRead> Rows<R> {
 
     /// `None` unless quoting the content again gives what was written.
     fn unquoted(&self) -> Option<&[u8]> {
-        let raw = self.raw.trim_ascii_end();
-        if !self.has_quotes || !raw.starts_with(b"\"") {
+        if !self.is_quoted() {
             return Some(self.content.trim_ascii());
         }
+        let raw = self.raw.trim_ascii_end();
         let content =
             &self.content[..self.content.len().checked_sub(self.raw.len() - raw.len())?];
         let quotes = content.iter().filter(|byte| **byte == b'"').count();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::fields::{Row, Rows};
-use super::{Backslashes, TableSyntax};
+use super::{Backslashes, Spaces, TableSyntax};
 use crate::error::{NOT_UTF8, Result, at_line, list, quote};
 use crate::input::Text;
 use crate::{ReadError, ReadOptions};
@@ -21,6 +21,7 @@ pub(crate) struct Layout {
     pub(super) separator: u8,
     pub(super) has_quotes: bool,
     pub(super) backslashes: Option<Backslashes>,
+    pub(super) spaces: Option<Spaces>,
     /// The line after which the rows begin; 0 if there is no header.
     pub(super) header_line: u64,
     /// Whether the user named that line or the columns, so that no other row can be a header.
@@ -157,6 +158,7 @@ impl Layout {
             separator: sample.separator,
             has_quotes: !syntax.no_quotes,
             backslashes: syntax.backslashes,
+            spaces: syntax.spaces,
             header_line,
             is_header_given: true,
             names,
@@ -222,6 +224,7 @@ impl Layout {
             separator: sample.separator,
             has_quotes: !syntax.no_quotes,
             backslashes: syntax.backslashes,
+            spaces: syntax.spaces,
             header_line: line,
             is_header_given: syntax.header_line.is_some(),
             names,

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::error::{NOT_UTF8, Result, at_line, quote};
 use crate::input::Text;
 use crate::source::Parsed;
-use fields::{Row, Rows};
+use fields::{Padding, Row, Rows};
 use layout::{is_named, names_of};
 
 pub use escapes::Backslashes;
@@ -33,6 +33,18 @@ fn unmarked(row: &Row) -> impl Iterator<Item = &[u8]> {
     row.fields.iter().map(|it| it.strip_prefix(b"\xef\xbb\xbf").unwrap_or(it))
 }
 
+const AMBIGUOUS_SPACES: &str = "a value has spaces around it, which may be data or padding; pass \
+    --spaces with `keep` or `trim`";
+
+/// What the spaces around an unquoted value mean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spaces {
+    /// They are a part of the value.
+    Keep,
+    /// They are padding.
+    Trim,
+}
+
 /// Overrides the detection of a table's syntax.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableSyntax {
@@ -44,11 +56,15 @@ pub struct TableSyntax {
     pub no_quotes: bool,
     /// What a backslash means. A file with `\\` or `\"` needs it.
     pub backslashes: Option<Backslashes>,
+    /// What spaces around a value mean. A file with them needs it, unless its header is padded too.
+    pub spaces: Option<Spaces>,
 }
 
 pub(crate) struct TableReader {
     rows: Rows<Box<dyn BufRead + Send>>,
     layout: Layout,
+    /// That of the header.
+    padding: Padding,
     /// Whether all keys so far were numbers; `None` before the first.
     has_numeric_keys: Option<bool>,
 }
@@ -58,19 +74,20 @@ impl TableReader {
         let Layout { separator, has_quotes, backslashes, .. } = layout;
         let mut rows = Rows::new(text.reader, separator, has_quotes, backslashes);
         rows.skip_to(layout.header_line)?;
-        if layout.header_line > 0 {
-            rows.next()?;
-        }
-        Ok(Self { rows, layout, has_numeric_keys: None })
+        let header = if layout.header_line > 0 { rows.next()? } else { None };
+        let padding = header.unwrap_or_default().padding;
+        Ok(Self { rows, layout, padding, has_numeric_keys: None })
     }
 
     /// Tells the user how the rows so far were read.
     pub(crate) fn describe(&self) -> String {
-        self.layout.describe(self.rows.backslashes())
+        let is_padded = self.layout.spaces.is_none() && self.padding != Padding::default();
+        let spaces = if is_padded { "; padding is dropped (see --spaces)" } else { "" };
+        self.layout.describe(self.rows.backslashes()) + spaces
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<(u64, Parsed)>> {
-        while let Some(row) = self.rows.next()? {
+        while let Some(mut row) = self.rows.next()? {
             if self.is_repeated_header(&row) || self.is_rule(&row) {
                 continue;
             }
@@ -82,6 +99,15 @@ impl TableReader {
                     self.layout.header_line
                 );
                 return Err(at_line(row.line, why));
+            }
+            for (column, untrimmed) in std::mem::take(&mut row.untrimmed) {
+                match self.layout.spaces {
+                    Some(Spaces::Keep) => row.fields[column] = untrimmed,
+                    None if row.fault.is_none() && !self.padding.explains(&untrimmed) => {
+                        return Err(at_line(row.line, AMBIGUOUS_SPACES));
+                    }
+                    Some(Spaces::Trim) | None => {}
+                }
             }
             return Ok(Some((row.line, self.parse(row))));
         }

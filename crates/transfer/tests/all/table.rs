@@ -1,6 +1,6 @@
 //! CSV and TSV.
 
-use meridian_transfer::{Backslashes, ReadOptions, TableSyntax};
+use meridian_transfer::{Backslashes, ReadOptions, Spaces, TableSyntax};
 use meridian_types::Limits;
 
 use crate::{assert_refused, by_id, check, input, rows, show};
@@ -184,4 +184,22 @@ fn each_mode_removes_its_levels_of_escapes() {
     ] {
         assert_eq!(rows_in(&text, mode), [format!(r#"1 {{"id":"1","t":"{json}"}}"#)]);
     }
+}
+
+#[test]
+fn spaces_around_a_value_are_padding_only_if_the_header_has_them_too() {
+    for text in ["id,n\n1, a\n", "id,n\n1,a \n", "id,n\n 1,a\n", "id;n\n1;\ta\n", "id,n \n1, a\n"] {
+        assert_refused(text, "line 2: a value has spaces around it");
+    }
+    for text in ["id, n\n1, a\n", "id,n \r\n1,a \r\n", "id,n\n1, \"a\" \n"] {
+        assert_eq!(rows(text), [r#"1 {"id":"1","n":"a"}"#], "{text}");
+    }
+    let read = |spaces| {
+        let syntax = TableSyntax { spaces: Some(spaces), ..TableSyntax::default() };
+        rows_with("id,n\r\n  \r\n 1,  a \r\n2, \r\n3, \"b\"", syntax)
+    };
+    let last = r#"3 {"id":"3","n":"b"}"#;
+    let kept = [r#" 1 {"id":" 1","n":"  a "}"#, r#"2 {"id":"2","n":" "}"#, last];
+    assert_eq!(read(Spaces::Keep), kept);
+    assert_eq!(read(Spaces::Trim), [r#"1 {"id":"1","n":"a"}"#, r#"2 {"id":"2","n":""}"#, last]);
 }

@@ -19,7 +19,7 @@ use meridian_backup::sorted;
 use meridian_service::{ChangeTable, Request, TableChange};
 use meridian_transfer::{
     Backslashes, Checked, Format, Header, Input, ReadError, ReadOptions, RedisServer, Residency,
-    Source, TableSyntax,
+    Source, Spaces, TableSyntax,
 };
 use meridian_types::{
     ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions, TableSettings,
@@ -103,6 +103,10 @@ pub(super) struct ImportArgs {
     /// A file needs it if a backslash precedes another one or a quote.
     #[arg(long, value_enum, value_name = "MODE")]
     backslashes: Option<BackslashMode>,
+    /// What spaces around an unquoted CSV value mean. A file with such spaces needs it, unless its
+    /// header has them too.
+    #[arg(long, value_enum, value_name = "MODE")]
+    spaces: Option<SpaceMode>,
     #[command(flatten)]
     encoding: EncodingArgs,
     #[command(flatten)]
@@ -134,6 +138,12 @@ enum BackslashMode {
     EscapedTwice,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum SpaceMode {
+    Keep,
+    Trim,
+}
+
 fn separator(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         name if name == b"\\t" || name.eq_ignore_ascii_case(b"tab") => Ok(b'\t'),
@@ -154,7 +164,11 @@ impl ImportArgs {
             BackslashMode::Escaped => Backslashes::Escaped,
             BackslashMode::EscapedTwice => Backslashes::EscapedTwice,
         });
-        let table = TableSyntax { separator, header_line, no_quotes, backslashes };
+        let spaces = self.spaces.map(|mode| match mode {
+            SpaceMode::Keep => Spaces::Keep,
+            SpaceMode::Trim => Spaces::Trim,
+        });
+        let table = TableSyntax { separator, header_line, no_quotes, backslashes, spaces };
         let (key, columns) = (self.key.first().cloned(), self.columns.clone());
         ReadOptions { key, format, table, columns, keep_last }
     }
