@@ -1,4 +1,4 @@
-//! Compares a backup's users and merge functions with the cluster's. Recovery points hold neither.
+//! Compares a backup's users and merge functions with the cluster's.
 
 use meridian_merge_wasm::Package;
 use meridian_service::{FunctionView, MergeFunctions, ModuleState, Outcome, Request};
@@ -7,6 +7,7 @@ use meridian_wire::operations::ExportUsersRequest;
 use crate::error::Result;
 use crate::job::retry;
 use crate::manifest::{Function, Manifest};
+use crate::object::Object;
 use crate::{CallError, Connection, Repository};
 
 pub(crate) async fn list_functions(cluster: &impl Connection) -> Result<Vec<FunctionView>> {
@@ -34,8 +35,8 @@ impl Function {
     }
 }
 
-/// Whether a restore of the backup would bring back other users or merge functions.
-pub(crate) async fn are_outdated(
+/// Whether a restore of the backup would bring back other merge functions.
+pub(crate) async fn has_old_functions(
     cluster: &impl Connection,
     repository: &Repository,
     backup: &Manifest,
@@ -49,12 +50,48 @@ pub(crate) async fn are_outdated(
             }
         }
     }
-    if backup.source.keyspace.is_some() {
-        return Ok(false);
+    Ok(false)
+}
+
+/// The cluster's directory of users, as a continuous backup last saw it.
+#[derive(Default)]
+pub(crate) struct FollowedUsers {
+    /// `None` until the backup's directory has been read.
+    known: Option<String>,
+    has_changed: bool,
+}
+
+impl FollowedUsers {
+    /// Asks the cluster, and returns whether the users have changed since the last call.
+    pub(crate) async fn update(
+        &mut self,
+        cluster: &impl Connection,
+        repository: &Repository,
+        backup: &Manifest,
+    ) -> Result<bool> {
+        if backup.source.keyspace.is_some() {
+            return Ok(false);
+        }
+        if let (None, Some(saved)) = (&self.known, backup.users) {
+            self.known = Some(repository.read_users(saved).await?);
+        }
+        let present = cluster.admin(&ExportUsersRequest::default()).await?;
+        let is_new = self.known.as_ref().map_or(present.users > 0, |it| *it != present.directory);
+        if is_new {
+            *self = Self { known: Some(present.directory), has_changed: true };
+        }
+        Ok(is_new)
     }
-    let present = cluster.admin(&ExportUsersRequest::default()).await?;
-    Ok(match backup.users {
-        Some(saved) => repository.read_objects(&[saved]).await? != present.directory,
-        None => present.users > 0,
-    })
+
+    /// The directory, if it has changed since the backup.
+    pub(crate) fn changed(&self) -> Option<&String> {
+        self.known.as_ref().filter(|_| self.has_changed)
+    }
+}
+
+impl Repository {
+    pub(crate) async fn read_users(&self, users: Object) -> Result<String> {
+        let directory = String::from_utf8(self.read_objects(&[users]).await?.into());
+        directory.map_err(|why| self.damaged(&users.hash.file(), why))
+    }
 }

@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::connection::list_tables;
 use crate::create::take_backup;
-use crate::definitions::are_outdated;
+use crate::definitions::{FollowedUsers, has_old_functions};
 use crate::error::Result;
 use crate::export::Export;
 use crate::identity::{Incarnations, Survey};
@@ -139,6 +139,7 @@ struct Follower<'a, C> {
     written: Option<Instant>,
     compared: Instant,
     definitions_compared: Instant,
+    users: FollowedUsers,
 }
 
 impl<'a, C: Connection> Follower<'a, C> {
@@ -166,6 +167,7 @@ impl<'a, C: Connection> Follower<'a, C> {
             written,
             compared: Instant::now(),
             definitions_compared: Instant::now(),
+            users: FollowedUsers::default(),
         }
     }
 
@@ -201,8 +203,12 @@ impl<'a, C: Connection> Follower<'a, C> {
             return false;
         }
         self.definitions_compared = Instant::now();
+        // Each further point would repeat them.
+        if self.users.changed().is_some() {
+            return true;
+        }
         // The next point reports a cluster or location that fails.
-        let outdated = Box::pin(are_outdated(self.cluster, self.repository, &self.base));
+        let outdated = Box::pin(has_old_functions(self.cluster, self.repository, &self.base));
         outdated.await.unwrap_or(false)
     }
 
@@ -298,6 +304,8 @@ impl<'a, C: Connection> Follower<'a, C> {
         if read.iter().any(|(_, layer, ..)| layer.bytes > 0) && self.activity().await?.is_none() {
             return Ok(false);
         }
+        // They are read last, so that the point holds no write that is later than its users.
+        let has_new_users = self.users.update(self.cluster, self.repository, &self.base).await?;
         let (mut layers, mut records) = (Vec::new(), Vec::new());
         for (place, layer, content, marks) in read {
             layers.extend((!content.is_empty()).then_some(layer));
@@ -305,7 +313,10 @@ impl<'a, C: Connection> Follower<'a, C> {
             self.marks.insert(place, marks);
         }
         self.digests = activity.digests;
-        if records.is_empty() && self.written.is_some_and(|at| at.elapsed() < EMPTY_POINT_EVERY) {
+        if records.is_empty()
+            && !has_new_users
+            && self.written.is_some_and(|at| at.elapsed() < EMPTY_POINT_EVERY)
+        {
             return Ok(true);
         }
         (self.points, self.bytes, self.written) =
@@ -316,6 +327,7 @@ impl<'a, C: Connection> Follower<'a, C> {
             unread_nodes: self.reads.skipped(),
             layers,
             previous: Some(self.last_changed.clone()),
+            users: self.users.changed().cloned(),
         };
         self.last_changed.extend(point.layers.iter().map(|it| (it.table.clone(), name.number)));
         self.unsaved = Some((point, records.into()));

@@ -56,6 +56,9 @@ pub(crate) struct Point {
     /// The number of the last earlier point that changed each table. Format 2 lacks it.
     #[serde(default)]
     pub(crate) previous: Option<BTreeMap<TableName, u64>>,
+    /// The directory of users, if it has changed since the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) users: Option<String>,
 }
 
 impl Point {
@@ -107,6 +110,16 @@ impl Repository {
         // A damaged point counts, so that a restore reports it instead of taking an older state.
         let point = undamaged(self.read_point(last.file(&manifest.id)).await)?;
         Ok(point.map_or(last.finished_ms, |(point, _)| point.started_ms))
+    }
+
+    /// The last point of a backup that is not damaged.
+    pub(crate) async fn last_intact_point(&self, manifest: &Manifest) -> Result<Option<Point>> {
+        for name in self.points(manifest).await?.into_iter().rev() {
+            if let Some((point, _)) = undamaged(self.read_point(name.file(&manifest.id)).await)? {
+                return Ok(Some(point));
+            }
+        }
+        Ok(None)
     }
 
     /// `records` are those of all its layers.

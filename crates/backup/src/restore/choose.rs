@@ -131,7 +131,7 @@ impl Search<'_> {
     }
 }
 
-/// Recovery points hold no users or merge functions, so those of the later backup are the newest.
+/// The users and merge functions of the later backup are newer than those of the followed one.
 fn with_definitions_of(mut followed: Manifest, later: Manifest) -> Manifest {
     followed.users = later.users.or(followed.users);
     followed.functions.retain(|own| later.functions.iter().all(|it| it.name != own.name));

@@ -5,6 +5,7 @@ mod choose;
 mod rows;
 mod schema;
 mod select;
+mod users;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -49,6 +50,8 @@ pub struct RestoreOptions {
     pub allow_other_merge: bool,
     /// Whether to leave out the users when everything else is restored.
     pub skip_users: bool,
+    /// Whether the users go back in time with the data, although that undoes later revocations.
+    pub old_users: bool,
     /// Restores the last saved state before this time, in milliseconds since 1970.
     pub at_ms: Option<u64>,
     /// The age from which `at_ms` was computed, if any. Repeating an interrupted restore with the
@@ -68,6 +71,7 @@ impl Default for RestoreOptions {
             allow_non_empty: false,
             allow_other_merge: false,
             skip_users: false,
+            old_users: false,
             at_ms: None,
             ago_ms: None,
             direct: false,
@@ -165,6 +169,16 @@ impl<C: Connection> Restore<'_, C> {
         }
         let search = Search { repository: self.repository, selection: &selection, at: at_ms };
         let mut manifest = search.choose(backup.as_deref()).await?;
+        let RestoreOptions { skip_users, old_users, .. } = self.options;
+        if selection == Selection::Everything
+            && !(*skip_users || *old_users)
+            && let Some(newest) = users::newest(self.repository, &manifest).await?
+            && Some(newest.directory) != manifest.users
+        {
+            let time = show_time(newest.as_of_ms);
+            self.job.note(format!("the users are the newest saved ones, of {time}"));
+            manifest.users = Some(newest.directory);
+        }
         if at_ms.is_none() && (backup.is_some() || !manifest.followed) {
             return Ok(manifest);
         }

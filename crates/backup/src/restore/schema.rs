@@ -231,9 +231,7 @@ impl<C: Connection> Restore<'_, C> {
 
     pub(super) async fn import_users(&self, plan: &Plan<'_>) -> Result<()> {
         let Some(users) = plan.users.filter(|_| !self.options.skip_users) else { return Ok(()) };
-        let directory = String::from_utf8(self.repository.read_objects(&[users]).await?.into());
-        let directory =
-            directory.map_err(|why| self.repository.damaged(&users.hash.file(), why))?;
+        let directory = self.repository.read_users(users).await?;
         let request = ImportUsersRequest { directory, local_only: false };
         let imported = retry(|| self.cluster.admin(&request)).await;
         imported.map_err(|error| error.leaving("--skip-users restores without the users"))?;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use meridian_client::{Client, ClientOptions};
@@ -10,6 +11,7 @@ use meridian_tests::release::{Servers, rest, values};
 use meridian_tests::sockets::{Resp, http};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually};
 
+use super::changes::Follower;
 use super::{Location, data, files};
 use crate::release_data::unpack;
 use crate::serial_conversion::await_conversion;
@@ -190,4 +192,52 @@ async fn users_are_restored_unless_they_are_skipped() -> Result<()> {
     location.run(&format!("restore --address {}", to.grpc))?;
     assert!(administer(&to, "table list").is_err());
     administer(&to, &format!("table list {login}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "recovery points have times of the wall clock")]
+async fn an_earlier_state_does_not_bring_back_revoked_access() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let location = Location::directory(folder.path());
+    let start = || Cluster::start("one-node");
+    let clusters: [Cluster; 3] = tokio::try_join!(start(), start(), start())?.into();
+    let [from, to, other] = clusters.each_ref().map(|it| it.nodes().unwrap().remove(0));
+    let password = folder.path().join("password");
+    std::fs::write(&password, "a long enough password")?;
+    let password = format!("password-file {}", password.display());
+    let [ops, ann] = ["ops", "ann"].map(|user| format!("--user {user} --{password}"));
+    administer(&from, &format!("user create ops --role admin:* --new-{password}"))?;
+    administer(&from, &format!("user create ann --role read:* --new-{password} {ops}"))?;
+    let mut follow =
+        location.command(&format!("backup follow --every 100ms --address {} {ops}", from.grpc))?;
+    let follower = Follower(follow.stdout(Stdio::null()).spawn()?);
+    let backups = || {
+        let listed = location.run("backup list").unwrap_or_default();
+        let all = listed["backups"].as_array().into_iter().flatten();
+        Vec::from_iter(all.filter(|it| it["finished_ms"].is_u64()).map(|it| it["id"].clone()))
+    };
+    eventually("the first backup is complete", async || !backups().is_empty()).await?;
+    let earlier = backups()[0].as_str().unwrap().to_owned();
+    administer(&from, &format!("user drop ann {ops}"))?;
+    // The first recovery point that is later than the revocation must have it.
+    let revoked = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?;
+    administer(&from, &format!("put redis.db0 later 1 {ops}"))?;
+    eventually("a later state is saved", async || {
+        let listed = location.run("backup list").unwrap_or_default();
+        let mut all = listed["backups"].as_array().into_iter().flatten();
+        all.any(|it| it["followed_until_ms"].as_u64() > Some(revoked))
+    })
+    .await?;
+    drop(follower);
+    // The users of another cluster that shares the location do not count.
+    administer(&other, &format!("user create ann --role admin:* --new-{password}"))?;
+    location.run(&format!("backup create --address {} {ann}", other.grpc))?;
+
+    location.run(&format!("restore --address {} --backup {earlier}", to.grpc))?;
+    administer(&to, &format!("table list {ops}"))?;
+    assert!(administer(&to, &format!("table list {ann}")).is_err());
+
+    let restore = format!("restore --address {} --backup {earlier} {ann}", other.grpc);
+    location.run(&format!("{restore} --old-users"))?;
+    administer(&other, &format!("table list {ops}"))
 }

@@ -59,6 +59,10 @@ pub(crate) struct RestoreArgs {
     /// Do not restore the users. They are never restored with --keyspace or --table.
     #[arg(long)]
     skip_users: bool,
+    /// Restore the users that the chosen backup began with, which undoes later revocations.
+    /// Default: the newest saved users.
+    #[arg(long, conflicts_with_all = ["skip_users", "keyspace", "table"])]
+    old_users: bool,
     #[command(flatten)]
     throttle: ThrottleArgs,
     #[command(flatten)]
@@ -115,7 +119,7 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     (options.skip_users, options.at_ms, options.direct) =
         (args.skip_users, args.at.map(|it| it.at_ms), args.throttle.direct);
     options.ago_ms = args.at.and_then(|it| it.ago_ms);
-    options.allow_other_merge = args.allow_other_merge;
+    (options.allow_other_merge, options.old_users) = (args.allow_other_merge, args.old_users);
     let (repository, mut throttle) = (args.location.open()?, args.throttle);
     let (cluster, begun) = (Cluster::open(args.connect).await?, Instant::now());
     // Ranges that interleave on a node make it compact what it has just written.
