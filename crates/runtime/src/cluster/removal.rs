@@ -19,12 +19,17 @@ const RECORD: &str = "removed";
 /// Stands for a layout version if the whole datacenter is removed, which no later layout undoes.
 const FOR_GOOD: u64 = u64::MAX;
 
+/// How long a node gives way to an earlier cluster after it has last heard from it.
+const GIVE_WAY_MS: u64 = 10_000;
+
 pub(crate) struct Removals {
     registers: Arc<Registers>,
     /// The latest layout version of its datacenter that is known to have dropped this node, or 0.
     version: AtomicU64,
     /// Whether most local peers refuse this node as unknown.
     is_refused: AtomicBool,
+    /// The time until which it gives way to an earlier cluster, or 0.
+    gives_way_until: AtomicU64,
     /// Leaving nodes that were declared dead. A layout lists them only until their vnodes have moved.
     dead: Mutex<BTreeSet<NodeId>>,
 }
@@ -32,7 +37,8 @@ pub(crate) struct Removals {
 impl Removals {
     pub(crate) fn open(registers: Arc<Registers>) -> Result<Self, RegisterError> {
         let version = raise_stored(&registers, 0)?.into();
-        Ok(Self { registers, version, is_refused: false.into(), dead: Mutex::default() })
+        let (is_refused, gives_way_until, dead) = Default::default();
+        Ok(Self { registers, version, is_refused, gives_way_until, dead })
     }
 }
 
@@ -122,6 +128,35 @@ impl ClusterView {
         }
     }
 
+    /// Whether this node has founded its cluster alone, and knows of no node that ever joined.
+    pub(crate) fn has_always_been_alone(&self) -> bool {
+        self.env.options().newcomer.is_none()
+            && [self.initial_topology(), self.topology()].iter().all(|it| it.nodes().len() == 1)
+            && self.layouts().version(self.env.dc()) <= 1
+            && !self.store.catalog().datacenters().any(|it| it.removed)
+    }
+
+    /// Handles a member of the cluster that this node had founded before it lost its data. What the
+    /// node has stored since belongs to another cluster, so it behaves as if it were removed.
+    pub(crate) fn note_earlier_cluster(&self, member: &str) {
+        let until = self.env.now().plus(GIVE_WAY_MS).0;
+        if self.removals.gives_way_until.swap(until, Ordering::AcqRel) == 0 {
+            tracing::error!(member, "{}", self.removal().unwrap_or_default());
+        }
+    }
+
+    /// Serves again once the earlier cluster's nodes have been stopped.
+    pub(crate) fn forget_silent_cluster(&self) {
+        let until = &self.removals.gives_way_until;
+        if self.env.now().0 >= until.load(Ordering::Acquire) {
+            until.store(0, Ordering::Release);
+        }
+    }
+
+    fn gives_way(&self) -> bool {
+        self.removals.gives_way_until.load(Ordering::Acquire) != 0
+    }
+
     /// Whether this node was removed, and has not joined again.
     pub(crate) fn is_removed(&self) -> bool {
         let version = self.removals.version.load(Ordering::Acquire);
@@ -129,13 +164,21 @@ impl ClusterView {
             let (own, layouts) = self.own_layouts();
             own > version && layouts.nodes().contains_key(&self.env.id())
         };
-        self.removals.is_refused.load(Ordering::Acquire) || version > 0 && !has_rejoined()
+        self.removals.is_refused.load(Ordering::Acquire)
+            || self.gives_way()
+            || version > 0 && !has_rejoined()
     }
 
     /// Describes this node's removal, if it was removed.
     pub(crate) fn removal(&self) -> Option<String> {
         self.is_removed().then(|| {
             let (node, dc) = (self.name_of(self.env.id()), self.dc_name_of(self.env.id()));
+            if self.gives_way() {
+                return format!(
+                    "{node} began a new cluster while the members of its earlier one were away, and \
+                     refuses writes; it rejoins them if you start it with an empty data directory"
+                );
+            }
             let with = if self.is_removed_dc(dc) {
                 format!(" with datacenter {dc}")
             } else {

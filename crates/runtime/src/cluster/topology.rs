@@ -53,7 +53,9 @@ impl KnownTopology {
         // The node that added this one to a layout has informed it, or will.
         let own_dc = options.own_node().map(|node| node.dc);
         let is_named = own_dc.is_some_and(|dc| layouts.of(dc).is_some());
-        let remembers = options.newcomer.is_none() || is_named;
+        // The initial layout is known to be outdated if a seed has reported later members.
+        let remembers =
+            is_named || options.newcomer.is_none() && now.nodes().len() == decided.len();
         let is_as_it_was = !opened.first && opened.clean && !opened.unproven && !opened.data_lost;
         let is_alone = now.nodes().len() == 1;
         let is_informed = AtomicBool::new(remembers && (is_as_it_was || is_alone));

@@ -157,7 +157,7 @@ async fn the_only_founder_rebuilds_after_it_has_lost_its_disk() -> Result<()> {
         eventually(expected, is_shown).await.with_context(|| format!("{:?}", run(line)))
     };
     let founder = start(folder, "local-1", &[])?;
-    let _newcomer = start(folder, "local-2", &[])?;
+    let newcomer = start(folder, "local-2", &[])?;
     shows("nodes", "waiting").await?;
     run("table create app.notes")?;
     run("put app.notes ann hello")?;
@@ -166,7 +166,28 @@ async fn the_only_founder_rebuilds_after_it_has_lost_its_disk() -> Result<()> {
     drop(founder);
     fs::remove_dir_all(folder.join("out/local-1/data"))?;
     let founder = start(folder, "local-1", &[])?;
-    shows("status", "nodes alive").await.with_context(|| founder.log())?;
-    ensure!(run("status")?.contains("of 2 nodes"), "it began a new cluster: {}", founder.log());
-    shows("get app.notes ann --consistency one", "hello").await
+    shows("status", "of 2 nodes").await.with_context(|| founder.log())?;
+    shows("get app.notes ann --consistency one", "hello").await?;
+
+    shows("get app.notes ann --consistency all", "hello").await?;
+
+    // While no member runs, it cannot know of them. Their return must destroy neither history.
+    drop((founder, newcomer));
+    fs::remove_dir_all(folder.join("out/local-1/data"))?;
+    let founder = start(folder, "local-1", &[])?;
+    shows("status", "1 of 1 node").await?;
+    run("table create app.notes")?;
+    run("put app.notes bob meanwhile")?;
+    let _member = start(folder, "local-2", &[])?;
+    let gives_way = async || founder.log().contains("began a new cluster");
+    eventually("the founder notices its earlier cluster", gives_way).await?;
+    ensure!(run("put app.notes eve late").is_err() && run("doctor").is_err());
+    run("export app.notes meanwhile.jsonl --replicas remaining")?;
+
+    drop(founder);
+    fs::remove_dir_all(folder.join("out/local-1/data"))?;
+    let _founder = start(folder, "local-1", &[])?;
+    shows("get app.notes ann --consistency all", "hello").await?;
+    shows("import meanwhile.jsonl --table app.notes", "").await?;
+    shows("get app.notes bob --consistency all", "meanwhile").await
 }

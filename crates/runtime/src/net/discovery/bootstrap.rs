@@ -9,7 +9,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_transport::{DiscoveryClient, DiscoveryError};
 use meridian_types::NodeId;
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse, Member, StoredMembers};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::file;
 use crate::cluster::{AddressBook, is_well_formed};
@@ -263,29 +263,24 @@ impl Bootstrap {
     )]
     async fn await_members(&self, address: SocketAddr) -> Result<Vec<Member>, SeedError> {
         tracing::info!("the data directory is empty; listening for members of an existing cluster");
-        let mut silent = None;
-        let listen = async {
-            // The links report an address that cannot be bound.
-            while let Ok(DiscoveryRequest { cluster, sender, enroll }) =
-                self.client.overhear(address).await
-            {
-                let Some(Member { name, internode, .. }) =
-                    sender.filter(|it| is_well_formed(it) && !enroll && cluster == self.cluster)
-                else {
-                    continue;
-                };
-                silent = Some(name);
-                let members = self.introduce(&[internode]).await?;
-                silent.take_if(|_| !members.is_empty());
-                // A node that only waits to join knows of no other.
-                if members.iter().any(|member| member.joined) {
-                    return Ok(members);
-                }
+        let (deadline, mut silent) = (Instant::now() + LISTEN_FOR, None);
+        // The links report an address that cannot be bound.
+        while let Ok(Ok(DiscoveryRequest { cluster, sender, enroll })) =
+            timeout_at(deadline, self.client.overhear(address)).await
+        {
+            let Some(Member { name, internode, .. }) =
+                sender.filter(|it| is_well_formed(it) && !enroll && cluster == self.cluster)
+            else {
+                continue;
+            };
+            let members = self.introduce(&[internode]).await?;
+            // A node that only waits to join knows of no other.
+            if members.iter().any(|member| member.joined) {
+                return Ok(members);
             }
-            Ok(Vec::new())
-        };
-        let members = timeout(LISTEN_FOR, listen).await.unwrap_or(Ok(Vec::new()))?;
-        silent.map_or(Ok(members), |name| Err(SeedError::SilentMember { name }))
+            silent = members.is_empty().then_some(name);
+        }
+        silent.map_or(Ok(Vec::new()), |name| Err(SeedError::SilentMember { name }))
     }
 
     /// Asks the seeds for an ID until one grants it or refuses for good.

@@ -184,6 +184,10 @@ impl Discovery {
         let is_new =
             |it: &Member| it.joined && self.cluster.topology().node(NodeId(it.id)).is_none();
         let new: Vec<Member> = unknown.into_iter().filter(is_new).collect();
+        // Joining two clusters would let the tables and layouts of one replace those of the other.
+        if let Some(member) = new.first().filter(|_| self.cluster.has_always_been_alone()) {
+            return self.cluster.note_earlier_cluster(&member.name);
+        }
         self.edit_book(|book| {
             for member in known {
                 match links.get(&NodeId(member.id)) {
@@ -228,6 +232,7 @@ impl Discovery {
                 biased;
                 () = self.env.sleep(round) => {
                     round = self.env.now().plus(self.round_ms());
+                    self.cluster.forget_silent_cluster();
                     let targets = self.targets(&bootstrap.seeds).into_iter();
                     let idle = targets.filter(|address| busy.insert(address.clone()));
                     running.extend(idle.map(|address| self.ask(bootstrap, address)));
@@ -303,6 +308,8 @@ impl Discovery {
         let mut asked = Vec::from_iter(unconfirmed.chain(&down));
         asked.sort_by_cached_key(|_| self.env.random());
         asked.truncate(RECORDS_PER_ROUND.div_ceil(up.len() + down.len() + 1));
+        let callers =
+            if self.cluster.has_always_been_alone() { self.waiting() } else { Vec::new() };
         let mut targets: Vec<&String> = asked.iter().map(|it| &it.address).collect();
         // A node may have returned to the address in `[peers]` from which it once moved away.
         let configured = self.env.options().peers.iter();
@@ -311,6 +318,8 @@ impl Discovery {
         targets.extend(configured.map(|(_, address)| address));
         if up.is_empty() {
             targets.extend(seeds);
+            // After a lost disk, a caller that seems to wait may be a member that this node forgot.
+            targets.extend(callers.iter().map(|caller| &caller.internode));
         } else if !down.is_empty() {
             targets.extend(self.pick(&up).map(|link| &link.address));
             targets.extend(self.pick(seeds));
