@@ -54,30 +54,42 @@ pub async fn follow(
     job: &Job,
 ) -> Result<()> {
     let mut base = take_backup(cluster, repository, options, job, true).await?;
+    let mut previous = None;
     while !job.is_stopped() {
-        job.note(format!("created backup {}; following its changes", base.0.id));
         job.set_failure(None);
-        job.begin(FOLLOWING, 0);
         let mut follower = Follower::new((cluster, repository, job), base);
-        let Ok(is_open) = job.unless_stopped(async { Ok(follower.run(every, true).await) }).await
-        else {
-            break;
+        let follow = async {
+            // The first point reads every table, so the previous backup must cover that time.
+            let is_open = tokio::select! {
+                is_open = follower.run(every, Until::FirstPoint) => is_open,
+                never = continue_points(previous.as_mut(), every) => never,
+            };
+            job.note(format!("created backup {}; following its changes", follower.base.id));
+            job.begin(FOLLOWING, 0);
+            Ok(is_open && follower.run(every, Until::BackupIsDue).await)
         };
-        let meanwhile = async {
-            if is_open {
-                follower.run(every, false).await;
-            }
-            std::future::pending().await
-        };
+        let Ok(is_open) = job.unless_stopped(Box::pin(follow)).await else { break };
+        previous = is_open.then_some(follower);
         let next = tokio::select! {
             next = Box::pin(next_backup(cluster, repository, options, job)) => next,
-            never = meanwhile => never,
+            never = Box::pin(continue_points(previous.as_mut(), every)) => never,
         };
         let Some(next) = next else { break };
         base = next;
     }
     let unsaved = |why| BackupError::Refused(format!("stopped while {FAILING}: {why}"));
     job.failure().map(unsaved).map_or(Ok(()), Err)
+}
+
+/// Adds points to a backup for as long as it can take them, and never returns.
+async fn continue_points<C: Connection, T>(
+    follower: Option<&mut Follower<'_, C>>,
+    every: Duration,
+) -> T {
+    if let Some(follower) = follower {
+        follower.run(every, Until::Closed).await;
+    }
+    std::future::pending().await
 }
 
 /// `None` if the job is stopped.
@@ -114,6 +126,14 @@ type Place = (usize, usize);
 
 /// What has been read of a part for one point.
 type Changes = (Place, PointLayer, Vec<u8>, Marks);
+
+/// How long a follower writes points, unless its backup can take no more before then.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    FirstPoint,
+    BackupIsDue,
+    Closed,
+}
 
 /// Writes the points of one backup.
 struct Follower<'a, C> {
@@ -171,11 +191,15 @@ impl<'a, C: Connection> Follower<'a, C> {
         }
     }
 
-    /// Writes points; with `until_due` only until a new backup is due. Returns whether more can follow.
-    async fn run(&mut self, every: Duration, until_due: bool) -> bool {
+    /// Writes points, and returns whether more can follow.
+    async fn run(&mut self, every: Duration, until: Until) -> bool {
         let (begun, mut ticks) = (Instant::now(), interval(every.max(Duration::from_millis(1))));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !until_due || !self.is_backup_due(begun).await {
+        while match until {
+            Until::FirstPoint => self.points == 0 || self.unsaved.is_some(),
+            Until::BackupIsDue => !self.is_backup_due(begun).await,
+            Until::Closed => true,
+        } {
             ticks.tick().await;
             match Box::pin(self.write_point()).await {
                 Ok(false) => return false,
@@ -186,7 +210,7 @@ impl<'a, C: Connection> Follower<'a, C> {
                 result => self.report(result.as_ref().err()),
             }
             self.reads.take_notes().into_iter().for_each(|note| self.command.note(note));
-            if until_due {
+            if until != Until::Closed {
                 self.command
                     .begin(if self.failure_noted.is_some() { FAILING } else { FOLLOWING }, 0);
                 self.command.advance(0, self.bytes as u64);
