@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
-use chrono::{DateTime, FixedOffset};
+use chrono::{DateTime, FixedOffset, NaiveDateTime};
 
 use crate::json::{Json, Number};
 use crate::number::Decimal;
-use crate::read_time;
+use crate::time::{read_local_time, read_time};
 
 /// The meaning of a value. Different kinds have the order of these variants.
 #[derive(Clone, Copy)]
@@ -15,6 +15,8 @@ pub(crate) enum Scalar<'a> {
     Bool,
     Number(Decimal<'a>),
     Time(DateTime<FixedOffset>),
+    /// A time without a zone.
+    LocalTime(NaiveDateTime),
     /// Other text, or no scalar at all.
     Other,
 }
@@ -38,8 +40,13 @@ impl<'a> Scalar<'a> {
 
     fn of_text(text: &'a str) -> Self {
         let text = text.trim_ascii();
-        let time = || read_time(text).map_or(Self::Other, Self::Time);
-        Decimal::read(text).map_or_else(time, Self::Number)
+        let time = || read_time(text).map(Self::Time);
+        let local_time = || read_local_time(text).map(Self::LocalTime);
+        Decimal::read(text)
+            .map(Self::Number)
+            .or_else(time)
+            .or_else(local_time)
+            .unwrap_or(Self::Other)
     }
 
     /// Compares numbers by value and times by instant. Other values of one kind are equal here, and
@@ -48,6 +55,7 @@ impl<'a> Scalar<'a> {
         match (self, other) {
             (Self::Number(mine), Self::Number(theirs)) => mine.compare(&theirs),
             (Self::Time(mine), Self::Time(theirs)) => mine.cmp(&theirs),
+            (Self::LocalTime(mine), Self::LocalTime(theirs)) => mine.cmp(&theirs),
             _ => self.rank().cmp(&other.rank()),
         }
     }
@@ -74,7 +82,8 @@ impl<'a> Scalar<'a> {
             Self::Bool => 1,
             Self::Number(_) => 2,
             Self::Time(_) => 3,
-            Self::Other => 4,
+            Self::LocalTime(_) => 4,
+            Self::Other => 5,
         }
     }
 
@@ -84,6 +93,7 @@ impl<'a> Scalar<'a> {
             Self::Bool => "a boolean",
             Self::Number(_) => "a number",
             Self::Time(_) => "a time",
+            Self::LocalTime(_) => "a time without a zone",
             Self::Other => "other text",
         }
     }

@@ -121,6 +121,10 @@ async fn a_value_that_cannot_merge_with_the_stored_ones_is_refused() -> Result<(
     assert!(status == 400 && why.contains("other text"), "{why}");
     assert_eq!(site.get("scores/ann"), r#"{"n":12}"#);
 
+    assert_eq!(site.put("scores/day", r#"{"n":"12/31/2025"}"#).0, 204);
+    let (status, why) = site.put("scores/day", r#"{"n":"01/01/2026"}"#);
+    assert!(status == 400 && why.contains("the day or the month"), "{why}");
+
     site.succeeds("table create app.games --policy merge:best --sort-key");
     site.succeeds(r#"item put app.games ann 1 {"n":7}"#);
     let other_kind = r#"item put app.games ann 1 {"n":"n/a"}"#;
