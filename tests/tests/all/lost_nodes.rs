@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use meridian_client::{Client, ClientOptions};
-use meridian_tests::{Cluster, Newcomer, PATIENCE, eventually};
+use meridian_tests::{Cluster, Newcomer, PATIENCE, binary, eventually};
 use meridian_types::ConsistencyLevel;
 
 const KEYS: u32 = 100;
@@ -75,6 +75,51 @@ async fn two_of_three_nodes_are_lost_and_two_new_ones_take_their_places() -> Res
         let got = table.get(format!("key {key}")).await?;
         let value = got.values.first().with_context(|| format!("key {key} is lost"))?;
         assert_eq!(value.value, format!("value {key}"));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_whose_replicas_have_all_lost_their_disks_are_not_reported_as_missing() -> Result<()> {
+    let cluster =
+        Cluster::start(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/two-copies.toml")).await?;
+    let run = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    run("keyspace create single --replication local=1")?;
+    let keyspaces = ["single", "double", "redis"];
+    for keyspace in keyspaces {
+        run(&format!("table create {keyspace}.kv --policy lww"))?;
+    }
+    let mut options = ClientOptions::new([cluster.nodes()?[0].grpc.clone()]);
+    options.timeout = PATIENCE;
+    let client = Client::builder(options).endpoints_only().connect().await?;
+    for keyspace in keyspaces {
+        let table = client.table(&format!("{keyspace}.kv"))?.at(ConsistencyLevel::All);
+        for key in 0..30 {
+            table.put(key.to_string(), "value").await?;
+        }
+    }
+    let lost = ["local-1", "local-2"];
+    for node in lost {
+        run(&format!("dev kill {node}"))?;
+        std::fs::remove_dir_all(cluster.folder().join(node).join("data"))?;
+    }
+    for node in lost {
+        run(&format!("dev start {node}"))?;
+    }
+
+    let nodes = cluster.nodes()?;
+    let asks_to_accept = async || format!("{:?}", run("doctor")).contains("accept-loss");
+    eventually("doctor reports the loss", asks_to_accept).await?;
+    for keyspace in keyspaces {
+        let scan = format!("scan {keyspace}.kv");
+        assert!(run(&scan).is_err(), "{keyspace} shows what is left as all that there is");
+        for node in &nodes[..2] {
+            let accept = ["repair", "accept-loss", "--keyspace", keyspace, "--yes", "--address"];
+            let ran =
+                std::process::Command::new(binary()?).args(accept).arg(&node.grpc).output()?;
+            assert!(ran.status.success(), "{ran:?}");
+        }
+        eventually("the remaining keys are served", async || run(&scan).is_ok()).await?;
     }
     Ok(())
 }

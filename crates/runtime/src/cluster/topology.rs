@@ -34,6 +34,8 @@ pub(crate) struct KnownTopology {
     is_informed: AtomicBool,
     /// Whether the node may use its stored layouts when no peer answers.
     remembers: bool,
+    /// Whether its datacenter's layouts began while it ran, which proves that the datacenter is new.
+    has_seen_founding: AtomicBool,
 }
 
 impl KnownTopology {
@@ -62,7 +64,10 @@ impl KnownTopology {
         let (founders, now, showing) =
             (AppendOnly::new(founders), AppendOnly::new(now), Mutex::new(decided));
         let addresses = addresses.map(Mutex::new);
-        Ok((Self { founders, now, showing, addresses, is_informed, remembers }, layouts))
+        let has_seen_founding = AtomicBool::new(false);
+        let this =
+            Self { founders, now, showing, addresses, is_informed, remembers, has_seen_founding };
+        Ok((this, layouts))
     }
 
     /// The current topology.
@@ -78,6 +83,14 @@ impl ClusterView {
 
     pub(crate) fn remembers(&self) -> bool {
         self.topology.remembers
+    }
+
+    pub(crate) fn has_seen_founding(&self) -> bool {
+        self.topology.has_seen_founding.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_founding(&self) {
+        self.topology.has_seen_founding.store(true, Ordering::Release);
     }
 
     /// Records that the node has compared all decrees with a peer.

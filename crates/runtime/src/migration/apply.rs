@@ -84,6 +84,7 @@ impl ChangeObserver for ChangeApplier {
         self.publish_catalog();
         self.cluster.sealed().clear();
         if dc == self.env.dc() {
+            self.rebuild_state.judge_after_founding();
             self.migration.start_migrations();
         }
         self.env.control().tell(ControlEvent::CatalogChanged);

@@ -197,8 +197,9 @@ impl Subsystems {
         let handoff = build!(Handoff { env store health cluster rpc hints pause; waits });
 
         let process = env.random();
-        let rebuild_state = build!(RebuildState { env store health cluster replica process; reports
-            status readings });
+        let disk_began = store.first_incarnation().ok().map(|it| it.began());
+        let rebuild_state = build!(RebuildState { env store health cluster replica disk_began process;
+            reports status readings });
         let gaps = Arc::new(Gaps::default());
         let reporter = build!(Reporter: env store cluster rpc replica rebuild_state);
         let completeness = build!(Completeness { env cluster rpc reporter; claims });

@@ -167,6 +167,9 @@ impl LayoutLearner {
         };
         // No decree may be learned between the check and the agreement.
         let _learns_nothing = self.learning.lock();
+        if dc == self.env.dc() && matches!(request, FoundingRequest::Begin(_)) {
+            self.cluster.note_founding();
+        }
         let request = match request {
             FoundingRequest::Agree(_) if self.cluster.layouts().of(dc).is_some() => {
                 FoundingRequest::Look

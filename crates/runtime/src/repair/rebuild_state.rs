@@ -10,10 +10,10 @@ use meridian_node::layouts::MovesEvent;
 use meridian_node::{Lack, Outlook, RebuildEvent};
 use meridian_repair::message::{ReplicaStates, StatesVersion};
 use meridian_store::{EndedPull, OtherReplicas, Progress, Store, StoreError};
-use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId, VnodeKind};
+use meridian_types::{KeyspaceId, Millis, NodeId, PeerStanding, VnodeId, VnodeKind};
 
 use super::in_order::InOrder;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, KeyspaceView};
 use crate::env::{Env, Health};
 use crate::replica::Replica;
 
@@ -31,6 +31,8 @@ pub(crate) struct RebuildState {
     pub(crate) reports: InOrder,
     /// The rebuild status that the control plane published last.
     pub(crate) status: ArcSwap<Outlook>,
+    /// When the data directory was first used, if that could be recorded.
+    pub(crate) disk_began: Option<Millis>,
     /// A random number for this run of the node.
     pub(crate) process: u64,
     /// How often the replica states have been read for a peer.
@@ -93,6 +95,16 @@ impl RebuildState {
         Ok(())
     }
 
+    /// Assesses the keyspaces that have waited to learn whether the datacenter is new.
+    pub(crate) fn judge_after_founding(&self) {
+        let view = self.cluster.catalog();
+        let is_due =
+            |it: &KeyspaceView| self.cluster.has_seen_founding() && self.awaits_founding(it);
+        for keyspace in view.keyspaces().filter(|it| is_due(it)) {
+            self.health.check(self.judge_taken_over(keyspace.def.id));
+        }
+    }
+
     /// Whether this node must rebuild a vnode itself: it owns the vnode and is not receiving it by
     /// migration.
     fn rebuilds(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
@@ -107,9 +119,26 @@ impl RebuildState {
         let replicas = keyspace.placement.replicas(vnode);
         let is_other = |node: &NodeId| *node != self.env.id() && !keyspace.is_gone(*node);
         OtherReplicas {
+            may_have_had_data: self.may_have_had_data(keyspace),
             local: replicas.in_dc(self.env.dc()).iter().copied().filter(is_other).collect(),
             all: replicas.all().iter().copied().filter(is_other).collect(),
         }
+    }
+
+    /// Whether the keyspace may be older than this node's disk.
+    fn may_have_had_data(&self, keyspace: &KeyspaceView) -> bool {
+        match keyspace.def.version.stamp.millis() {
+            Millis(0) => self.awaits_founding(keyspace) && !self.cluster.has_seen_founding(),
+            created => self.disk_began.is_some_and(|disk| created < disk),
+        }
+    }
+
+    /// An initial keyspace has no time of creation. Where its replicas are not all the nodes, the
+    /// others may know that the cluster is not new.
+    fn awaits_founding(&self, keyspace: &KeyspaceView) -> bool {
+        let replicas = keyspace.placement.replicas(VnodeId(0)).all().len();
+        keyspace.def.version.stamp.millis() == Millis(0)
+            && replicas < self.cluster.topology().nodes().len()
     }
 
     /// The states of the vnodes that are not intact, for a peer. With `losses`, also of those that

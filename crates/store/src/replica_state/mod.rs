@@ -26,6 +26,9 @@ pub struct OtherReplicas {
     pub local: SmallVec<NodeId, 4>,
     /// Those of all datacenters.
     pub all: SmallVec<NodeId, 8>,
+    /// Whether an earlier disk of this node may have held the vnode. If the others are empty too,
+    /// the data may then have been lost rather than never written.
+    pub may_have_had_data: bool,
 }
 
 /// A pull that has ended: its rows and then its clock are joined.
@@ -152,6 +155,7 @@ impl VnodeState {
     pub fn is_through(&self, others: &OtherReplicas) -> bool {
         let all_began = || {
             self.kind == VnodeKind::Fresh
+                && !others.may_have_had_data
                 && others.all.iter().all(|peer| self.swept.get(peer) == Some(&true))
         };
         match self.kind {

@@ -7,7 +7,11 @@ const NOW_AND_EVER: [ReadClass; 4] = ReadClass::EVERY;
 
 fn others(local: &[u32], remote: &[u32]) -> OtherReplicas {
     let nodes = |numbers: &[u32]| numbers.iter().copied().map(NodeId).collect::<Vec<_>>();
-    OtherReplicas { local: nodes(local).into(), all: nodes(&[local, remote].concat()).into() }
+    OtherReplicas {
+        local: nodes(local).into(),
+        all: nodes(&[local, remote].concat()).into(),
+        ..OtherReplicas::default()
+    }
 }
 
 fn sound() -> PeerStanding {

@@ -66,8 +66,8 @@ impl Store {
         self.owners.node.actor()
     }
 
-    /// The incarnation in which this was first called. It identifies the data directory to backups,
-    /// because it outlasts a crash but not the loss of the data.
+    /// The incarnation in which this was first called. It identifies and dates the data
+    /// directory, because it outlasts a crash but not the loss of the data.
     ///
     /// # Errors
     /// The metadata store failed.

@@ -36,6 +36,7 @@ impl Node {
         let others = OtherReplicas {
             local: all.iter().copied().collect(),
             all: all.iter().copied().collect(),
+            ..OtherReplicas::default()
         };
         for vnode in [VnodeId(0), VnodeId(1)] {
             for peer in all.iter().chain(&all) {

@@ -19,7 +19,11 @@ const KEYS: usize = 24;
 
 pub(crate) fn others() -> OtherReplicas {
     let all = [NodeId(2), NodeId(3)];
-    OtherReplicas { local: all.into_iter().collect(), all: all.into_iter().collect() }
+    OtherReplicas {
+        local: all.into_iter().collect(),
+        all: all.into_iter().collect(),
+        ..OtherReplicas::default()
+    }
 }
 
 /// Pulls one vnode in full, to the end of what that means.

@@ -18,7 +18,11 @@ fn keyspace() -> meridian_types::KeyspaceId {
 
 fn others() -> OtherReplicas {
     let all = [NodeId(2), NodeId(3)];
-    OtherReplicas { local: all.into_iter().collect(), all: all.into_iter().collect() }
+    OtherReplicas {
+        local: all.into_iter().collect(),
+        all: all.into_iter().collect(),
+        ..OtherReplicas::default()
+    }
 }
 
 fn sound() -> PeerStanding {
@@ -256,7 +260,11 @@ fn a_suspicion_ends_when_all_others_were_pulled_from() {
     let node = node.crashed(CrashChoice::LoseUnsynced, 60);
     node.pulled(3, sound(), false);
     let all = [NodeId(3)];
-    let others = OtherReplicas { local: all.into_iter().collect(), all: all.into_iter().collect() };
+    let others = OtherReplicas {
+        local: all.into_iter().collect(),
+        all: all.into_iter().collect(),
+        ..OtherReplicas::default()
+    };
     let progress = node.store.judge(keyspace(), V, &others).unwrap();
     assert_eq!(progress.kind, VnodeKind::Sound);
 }

@@ -25,9 +25,11 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_register::{
-    ChainReply, ChainRequest, Decree, FoundingError, GroupError, RegisterReply, RegisterRequest,
+    ChainReply, ChainRequest, Decree, FoundingError, FoundingRequest, GroupError, RegisterReply,
+    RegisterRequest,
 };
 use meridian_topology::Topology;
 use meridian_types::{DcId, Epoch, Incarnation, Millis, NodeId};
@@ -142,6 +144,11 @@ impl LayoutChain {
             let request = RegisterRequest::Beginning { chain: chain_of(self.env.dc()), request };
             self.acceptor.ask_acceptor(None, to, request, deadline)
         };
-        Ok(Decree::founded(&found((Epoch(1), founders), ask).await?.ok_or(nobody)?))
+        let founding = found((Epoch(1), founders), ask).await?.ok_or(nobody)?;
+        // The other nodes wait for this too, before they start their initial keyspaces empty.
+        let nodes = self.cluster.initial_topology().nodes_in(self.env.dc()).map(|node| node.id);
+        let others = nodes.filter(|node| !founding.acceptors.contains(*node));
+        join_all(others.map(|to| ask(to, FoundingRequest::Begin(founding.clone())))).await;
+        Ok(Decree::founded(&founding))
     }
 }
