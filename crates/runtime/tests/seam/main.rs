@@ -173,6 +173,10 @@ impl Cluster {
         (1..=size).for_each(|id| cluster.start(NodeId(id), 0));
         // Links rise, and every node tells its control plane so.
         cluster.world.pass(100);
+        // With more nodes than replicas, the keyspace begins only after the layouts.
+        let has_begun = || cluster.nodes.values().all(|node| node.condition().lost.vnodes == 0);
+        (0..100).take_while(|_| !has_begun()).for_each(|_| cluster.world.pass(50));
+        assert!(has_begun(), "the initial keyspace did not begin");
         for node in cluster.nodes.values() {
             assert_eq!(node.condition().unreachable, [""; 0]);
         }
