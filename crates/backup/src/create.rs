@@ -134,8 +134,8 @@ impl<C: Connection> Backup<'_, C> {
         }
         if let Some(predecessor) = &manifest.predecessor {
             self.job.note_once(format!(
-                "this cluster or a keyspace has replaced that of backup {predecessor}, and has not \
-                 been restored from it; `backup prune` keeps that backup, and `restore` needs --backup"
+                "this cluster or a keyspace has replaced that of backup {predecessor} or has lost \
+                 data since, and has not been restored from it; `backup prune` keeps that backup, and `restore` needs --backup"
             ));
         }
         // Readers ignore it now, and a prune deletes it.

@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use meridian_service::{ClusterView, NodeView};
 use meridian_types::TableDef;
 use meridian_wire::operations::{GetTableActivityRequest, GetTableActivityResponse};
-use meridian_wire::records::incarnation_name;
+use meridian_wire::records::{LOSS_PREFIX, incarnation_name};
 use serde::{Deserialize, Serialize};
 
 use crate::Connection;
 use crate::error::Result;
 use crate::job::retry;
+
+/// How far the clock of a node may be behind that of the machine that takes backups.
+const SKEW_MS: u64 = 600_000;
 
 /// Incarnations of a cluster's nodes. Unlike its name or id, they differ in a cluster that was
 /// rebuilt from the same configuration. The prefix `KEYSPACE/` marks those of a keyspace's replicas.
@@ -46,16 +49,29 @@ impl Incarnations {
         self.is_known() && other.is_known() && !self.is_same_cluster(other)
     }
 
-    /// The keyspaces that both have, but without a common replica.
-    pub(crate) fn replaced_keyspaces<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a str> {
-        let shared = &keyspaces(&self.0) & &keyspaces(&other.0);
-        &shared - &keyspaces(self.0.intersection(&other.0))
+    /// The keyspaces that both have, but without a common replica or with a new accepted loss.
+    pub(crate) fn replaced_keyspaces<'a>(&'a self, earlier: &'a Self) -> BTreeSet<&'a str> {
+        let shared = &keyspaces(&self.0) & &keyspaces(&earlier.0);
+        let losses = self.0.difference(&earlier.0).filter(|it| time_of_loss(it).is_some());
+        let intact = &keyspaces(self.0.intersection(&earlier.0)) - &keyspaces(losses);
+        &shared - &intact
     }
 
-    /// Whether all nodes differ, or all replicas of some keyspace.
-    pub(crate) fn is_replacement(&self, other: &Self) -> bool {
-        self.is_other_cluster(other) || !self.replaced_keyspaces(other).is_empty()
+    /// Whether all nodes differ from the earlier ones, or some keyspace has been replaced.
+    pub(crate) fn is_replacement(&self, earlier: &Self) -> bool {
+        self.is_other_cluster(earlier) || !self.replaced_keyspaces(earlier).is_empty()
     }
+
+    /// Leaves out the losses before a time. A backup lacks those of a node that did not answer it.
+    pub(crate) fn with_losses_since(&self, since_ms: u64) -> Self {
+        let is_recent =
+            |it: &&String| time_of_loss(it).is_none_or(|at| at >= since_ms.saturating_sub(SKEW_MS));
+        Self(self.0.iter().filter(is_recent).cloned().collect())
+    }
+}
+
+fn time_of_loss(entry: &str) -> Option<u64> {
+    entry.rsplit_once('/')?.1.strip_prefix(LOSS_PREFIX)?.parse().ok()
 }
 
 fn keyspace_of(incarnation: &str) -> Option<&str> {

@@ -3,7 +3,8 @@
 //! The first backup of a cluster names the last one before it as its *predecessor*, and later
 //! backups inherit that. A prune does not count them against the predecessor's, and a restore does
 //! not choose between the two. A restore into the replacement leaves a receipt, which ends this.
-//! A cluster also counts as a replacement when it has lost every replica of one keyspace.
+//! A cluster also counts as a replacement when it has lost every replica of one keyspace, or an
+//! operator has accepted a loss in one.
 
 use std::time::SystemTime;
 
@@ -53,7 +54,7 @@ impl Repository {
                     predecessor.get_or_insert(older.id);
                 }
             } else if is_covered && theirs.is_known() {
-                let is_lost = cluster.is_replacement(&theirs);
+                let is_lost = cluster.with_losses_since(older.started_ms).is_replacement(&theirs);
                 // Another cluster may have written here since, and its backups must stay too.
                 predecessor =
                     predecessor.max(if is_lost { Some(older.id) } else { older.predecessor });
@@ -67,7 +68,7 @@ impl Repository {
             let body = undamaged(self.read_checked(file.location.as_ref()).await)?.flatten();
             if let Some(receipt) = body.and_then(|it| serde_json::from_slice::<Receipt>(&it).ok())
                 && covers(&receipt.keyspace)
-                && !receipt.target.is_replacement(&cluster)
+                && !cluster.is_replacement(&receipt.target)
             {
                 predecessor = predecessor.min(receipt.predecessor);
             }

@@ -1,6 +1,8 @@
 //! A datacenter loses most of its nodes for good, and goes on with new ones.
 
-use anyhow::{Context, Result};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 use meridian_client::{Client, ClientOptions};
 use meridian_tests::{Cluster, Newcomer, PATIENCE, binary, eventually};
 use meridian_types::ConsistencyLevel;
@@ -79,6 +81,13 @@ async fn two_of_three_nodes_are_lost_and_two_new_ones_take_their_places() -> Res
     Ok(())
 }
 
+/// Runs a command that takes no development cluster.
+fn succeeds(line: &str) -> Result<()> {
+    let ran = Command::new(binary()?).args(line.split(' ')).output()?;
+    ensure!(ran.status.success(), "{line}: {ran:?}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_whose_replicas_have_all_lost_their_disks_are_not_reported_as_missing() -> Result<()> {
     let cluster =
@@ -98,6 +107,9 @@ async fn keys_whose_replicas_have_all_lost_their_disks_are_not_reported_as_missi
             table.put(key.to_string(), "value").await?;
         }
     }
+    let backups = tempfile::tempdir()?;
+    let backups = backups.path().display();
+    let whole = run(&format!("backup create {backups}"))?["id"].take();
     let lost = ["local-1", "local-2"];
     for node in lost {
         run(&format!("dev kill {node}"))?;
@@ -114,12 +126,27 @@ async fn keys_whose_replicas_have_all_lost_their_disks_are_not_reported_as_missi
         let scan = format!("scan {keyspace}.kv");
         assert!(run(&scan).is_err(), "{keyspace} shows what is left as all that there is");
         for node in &nodes[..2] {
-            let accept = ["repair", "accept-loss", "--keyspace", keyspace, "--yes", "--address"];
-            let ran =
-                std::process::Command::new(binary()?).args(accept).arg(&node.grpc).output()?;
-            assert!(ran.status.success(), "{ran:?}");
+            let address = &node.grpc;
+            succeeds(&format!(
+                "repair accept-loss --keyspace {keyspace} --yes --address {address}"
+            ))?;
         }
         eventually("the remaining keys are served", async || run(&scan).is_ok()).await?;
     }
+
+    // The backups of what is left do not supersede the whole one, until that has been restored.
+    assert_eq!(run(&format!("backup create {backups}"))?["predecessor"], whole);
+    succeeds(&format!("backup prune {backups} --keep 1"))?;
+    let restore = format!("restore {backups} --allow-non-empty");
+    let choice = format!("--backup {}", whole.as_str().unwrap());
+    assert!(format!("{:?}", run(&restore)).contains(&choice));
+    run(&format!("{restore} {choice}"))?;
+    for keyspace in keyspaces {
+        let table = client.table(&format!("{keyspace}.kv"))?;
+        for key in 0..30 {
+            assert_eq!(table.get(key.to_string()).await?.values.len(), 1, "{keyspace}: {key}");
+        }
+    }
+    assert!(run(&format!("backup create {backups}"))?["predecessor"].is_null());
     Ok(())
 }

@@ -124,7 +124,7 @@ impl Search<'_> {
         }
         Err(BackupError::Refused(format!(
             "the newest backup is of a cluster or keyspace that has replaced an earlier one without \
-             its data; pass {} for the earlier data, or {} for the replacement's",
+             all its data; pass {} for the earlier data, or {} for the replacement's",
             lost.join(" or "),
             flags(chosen)
         )))

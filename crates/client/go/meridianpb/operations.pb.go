@@ -5523,7 +5523,8 @@ type GetTableActivityResponse struct {
 	// The keyspaces in which the silent nodes hold a majority of some vnode's replicas: of those in
 	// this datacenter, or of all if it has none.
 	SilentKeyspaces []string `protobuf:"bytes,6,rep,name=silent_keyspaces,json=silentKeyspaces,proto3" json:"silent_keyspaces,omitempty"`
-	// `KEYSPACE/INCARNATION` for those of `incarnations` whose node has replicas of the keyspace.
+	// `KEYSPACE/INCARNATION` for those of `incarnations` whose node has replicas of the keyspace, and
+	// `KEYSPACE/lost-TIME` for the last loss that each node has accepted in it.
 	ReplicaIncarnations []string `protobuf:"bytes,7,rep,name=replica_incarnations,json=replicaIncarnations,proto3" json:"replica_incarnations,omitempty"`
 	// The keyspaces that are restricted to some datacenters.
 	Residencies   []*Residency `protobuf:"bytes,8,rep,name=residencies,proto3" json:"residencies,omitempty"`

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::Actor;
-use meridian_types::{Incarnation, Millis, ModuleId};
+use meridian_types::{Incarnation, KeyspaceId, Millis, ModuleId};
 
 use super::Store;
 use crate::error::StoreError;
@@ -78,6 +78,23 @@ impl Store {
         }
         let current = self.actor().incarnation;
         self.owners.node.save(FIRST_INCARNATION_KEY, &current.0.to_be_bytes()).map(|()| current)
+    }
+
+    /// Records durably when an operator accepted that data of a keyspace is lost.
+    ///
+    /// # Errors
+    /// The metadata store failed; the record may or may not exist.
+    pub fn record_accepted_loss(&self, keyspace: KeyspaceId, at: Millis) -> Result<(), StoreError> {
+        self.owners.node.save(loss_key(keyspace).as_bytes(), &at.0.to_be_bytes())
+    }
+
+    /// The last time that [`Self::record_accepted_loss`] was given for a keyspace.
+    ///
+    /// # Errors
+    /// The metadata store failed.
+    pub fn accepted_loss(&self, keyspace: KeyspaceId) -> Result<Option<Millis>, StoreError> {
+        let stored = self.owners.node.metadata().get(loss_key(keyspace).as_bytes())?;
+        Ok(stored.and_then(|it| Some(Millis(u64::from_be_bytes(*it.first_chunk()?)))))
     }
 
     /// Records durably that every member supports this protocol version.
@@ -238,6 +255,10 @@ const MODULE_PREFIX: &str = "merge/module/";
 
 fn module_key(id: ModuleId) -> String {
     format!("{MODULE_PREFIX}{id}")
+}
+
+fn loss_key(keyspace: KeyspaceId) -> String {
+    format!("node/accepted-loss/{}", keyspace.0)
 }
 
 fn protocol_key(protocol: u32) -> String {

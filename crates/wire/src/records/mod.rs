@@ -46,6 +46,9 @@ pub fn incarnation_name(node: NodeId, incarnation: Incarnation) -> String {
     format!("{}-{:016x}", node.0, incarnation.0)
 }
 
+/// Takes the place of an incarnation, with a time in milliseconds, where a replica has accepted a loss.
+pub const LOSS_PREFIX: &str = "lost-";
+
 /// One sibling of a key, or one element of a typed key. It holds no dot, clock or timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {

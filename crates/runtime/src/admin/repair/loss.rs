@@ -24,6 +24,12 @@ impl RepairAdmin {
         let vnodes = self.store.unsound(keyspace, &held);
         let unsound = vnodes.len() as u64 + taken;
         let accepted = self.try_off_thread(move |this| {
+            // Backups must learn of the loss before they can read what is left.
+            let is_unproven =
+                |it: &VnodeId| this.store.standing(keyspace, *it).kind().is_unproven();
+            if taken > 0 || vnodes.iter().any(is_unproven) {
+                this.store.record_accepted_loss(keyspace, this.env.wall())?;
+            }
             this.store.accept_loss(keyspace, &vnodes)?;
             this.rebuild_state.judge_some(keyspace, &vnodes)?;
             this.rebuild_state.report_missing(keyspace, &vnodes);

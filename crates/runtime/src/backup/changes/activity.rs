@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_service::{CallContext, RequestError};
-use meridian_store::Store;
+use meridian_store::{Store, StoreError};
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::operations::{
     AdminOperation, GetTableActivityRequest, GetTableActivityResponse,
 };
-use meridian_wire::records::{FORMAT, incarnation_name};
+use meridian_wire::records::{FORMAT, LOSS_PREFIX, incarnation_name};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::export::Exporter;
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Spawner, spawner};
-use crate::net::Rpc;
+use crate::net::{Rpc, operation_failed};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -48,9 +48,12 @@ impl TableActivity {
             (GetTableActivityResponse::default(), self.start.get_or_init(|| self.env.random()));
         let mut answered = BTreeMap::from([(self.env.id(), own)]);
         response.backup_format = FORMAT;
+        let losses = self.try_off_thread(|this| this.accepted_losses()).await;
+        response.replica_incarnations = losses.map_err(|why| operation_failed(why, false))?;
         for (node, answer) in peers.iter().zip(&answers) {
             let Some(answer) = answer else { continue };
             answered.insert(*node, answer.incarnations.clone());
+            response.replica_incarnations.extend_from_slice(&answer.replica_incarnations);
         }
         let (mut refusing, mut surveyed) = (BTreeSet::new(), None);
         for def in self.store.catalog().tables() {
@@ -96,6 +99,16 @@ impl TableActivity {
         let incarnations = nodes.iter().filter_map(|node| answered.get(node)).flatten();
         response.replica_incarnations.extend(incarnations.map(|it| format!("{name}/{it}")));
         response.silent_keyspaces.extend(has_silent_quorum.then(|| name.clone()));
+    }
+
+    /// The last loss that this node has accepted in each keyspace.
+    fn accepted_losses(&self) -> Result<Vec<String>, StoreError> {
+        let mut losses = Vec::new();
+        for keyspace in self.store.catalog().keyspaces() {
+            let accepted = self.store.accepted_loss(keyspace.id)?;
+            losses.extend(accepted.map(|at| format!("{}/{LOSS_PREFIX}{}", keyspace.name, at.0)));
+        }
+        Ok(losses)
     }
 
     /// A full disk must not prevent a backup, so the first incarnation may be missing.
