@@ -24,8 +24,9 @@ const AT_ONCE: usize = 16;
 /// Which backups to keep. A backup stays if either rule keeps it, or if neither rule is given.
 ///
 /// The rules apply separately to the backups of each cluster and of each keyspace, and always keep
-/// the newest complete one, and the newest that read every node. The backups of a replacement
-/// do not count against those of a lost cluster until it has been restored.
+/// the newest complete one, the one with the newest saved state, and the newest that read every
+/// node. The backups of a replacement do not count against those of a lost cluster until it has been
+/// restored.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct PruneOptions {
@@ -130,6 +131,14 @@ async fn run(
     Ok(pruned)
 }
 
+/// A complete backup that began after the one that is being judged.
+struct Newer {
+    predecessor: Option<String>,
+    is_whole: bool,
+    /// The time of its last saved state.
+    last_ms: u64,
+}
+
 /// Decides which backups stay, and collects their objects.
 async fn mark(
     repository: &Repository,
@@ -157,20 +166,19 @@ async fn mark(
         let is_whole = folder == Folder::Complete
             && manifest.unread_nodes.is_empty()
             && !manifest.is_salvaged();
-        // The predecessor of each newer complete backup, and whether that backup is whole.
-        let newer: &mut Vec<(Option<String>, bool)> = newer.entry(scope).or_default();
-        let superseding = || newer.iter().filter(|it| supersedes(it.0.as_deref(), &id));
-        let (count, is_newest_whole) =
-            (superseding().count(), is_whole && !superseding().any(|it| it.1));
-        let last_ms = repository
-            .points(&manifest)
-            .await?
-            .pop()
-            .map_or(manifest.started_ms, |it| it.finished_ms);
+        let last_point = repository.points(&manifest).await?.pop();
+        let last_ms = last_point.map_or(manifest.started_ms, |it| it.finished_ms);
+        let newer: &mut Vec<Newer> = newer.entry(scope).or_default();
+        let superseding = || newer.iter().filter(|it| supersedes(it.predecessor.as_deref(), &id));
+        let is_newest_whole = is_whole && !superseding().any(|it| it.is_whole);
+        // A continuous backup goes on while later ones are taken.
+        let has_newest_state = superseding().all(|it| it.last_ms < last_ms);
+        let count = superseding().count();
         let is_kept = folder == Folder::Complete && options.keeps(last_ms, count);
-        let stays = count == 0 || is_newest_whole || is_kept;
-        newer
-            .extend((folder == Folder::Complete).then(|| (manifest.predecessor.clone(), is_whole)));
+        let stays = count == 0 || has_newest_state || is_newest_whole || is_kept;
+        if folder == Folder::Complete {
+            newer.push(Newer { predecessor: manifest.predecessor.clone(), is_whole, last_ms });
+        }
         if stays {
             collect_objects(repository, &manifest, &mut needed).await.map_err(advise)?;
             pruned.kept.push(id);

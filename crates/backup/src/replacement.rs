@@ -2,7 +2,7 @@
 //!
 //! The first backup of a cluster names the last one before it as its *predecessor*, and later
 //! backups inherit that. A prune does not count them against the predecessor's, and a restore does
-//! not choose between the two. A restore into the replacement leaves a receipt, which ends this.
+//! not choose between the two. Restoring the last state leaves a receipt, which ends this.
 //! A cluster also counts as a replacement when it has lost every replica of one keyspace, or an
 //! operator has accepted a loss in one.
 
@@ -38,6 +38,26 @@ impl Repository {
     pub(crate) async fn write_receipt(&self, backup: &str, receipt: &Receipt) -> Result<()> {
         let file = format!("{RECEIPTS}/{backup}-{}", new_id(SystemTime::now())?);
         self.write_checked(&file, to_json(receipt)?.as_bytes()).await
+    }
+
+    /// The id of a backup that has a later state of the same data than the restored one.
+    pub(crate) async fn later_state(&self, restored: &Manifest) -> Result<Option<String>> {
+        let cluster = restored.cluster();
+        for id in self.ids(Folder::Complete).await? {
+            let other = undamaged(self.read_manifest(Folder::Complete, &id).await)?;
+            let Some(other) = other.filter(|it| it.source.keyspace == restored.source.keyspace)
+            else {
+                continue;
+            };
+            let theirs = other.cluster();
+            if theirs.is_same_cluster(&cluster)
+                && !theirs.is_replacement(&cluster)
+                && self.saved_until(&other, u64::MAX).await? > restored.started_ms
+            {
+                return Ok(Some(id));
+            }
+        }
+        Ok(None)
     }
 
     /// Finds the predecessor of a backup that has not read any rows yet.

@@ -180,6 +180,11 @@ impl<C: Connection> Restore<'_, C> {
             manifest.users = Some(newest.directory);
         }
         if at_ms.is_none() && (backup.is_some() || !manifest.followed) {
+            if let Some(last) = self.repository.points(&manifest).await?.pop() {
+                let time = show_time(last.finished_ms);
+                self.job
+                    .note(format!("leaving out the changes until {time}; --at now restores them"));
+            }
             return Ok(manifest);
         }
         if manifest.followed
@@ -315,6 +320,12 @@ impl<C: Connection> Restore<'_, C> {
         let (target, source) =
             (Survey::take(self.cluster, None).await?.directories, manifest.cluster());
         if !self.is_writable || !target.is_replacement(&source) {
+            return Ok(());
+        }
+        if let Some(id) = self.repository.later_state(manifest).await? {
+            self.job.note(format!(
+                "backup {id} has a later state, so `backup prune` keeps it unless you pass --remove"
+            ));
             return Ok(());
         }
         // Restoring the only lost keyspace completes the cluster.

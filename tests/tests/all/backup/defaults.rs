@@ -52,3 +52,37 @@ async fn a_single_nodes_backup_is_restored_with_three_copies_and_outlasts_other_
     assert_eq!(table["replication"], json!({ "local": 3 }), "{table}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prune_keeps_the_newest_saved_state_until_it_is_restored() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let location = Location::directory(folder.path());
+    let (lost, new) = tokio::try_join!(Cluster::start("one-node"), Cluster::start("one-node"))?;
+    let [from, to] = [&lost, &new].map(|it| it.nodes().unwrap().remove(0));
+    let mut follow =
+        location.command(&format!("backup follow --every 100ms --address {}", from.grpc))?;
+    let follower = Follower(follow.stdout(Stdio::null()).spawn()?);
+    saved_time(&location, &from).await?;
+    let followed = location.run("backup list")?["backups"][0]["id"].take();
+    location.run(&format!("backup create --address {}", from.grpc))?;
+    cli(&lost, "put redis.db0 late saved")?;
+    saved_time(&location, &from).await?;
+    drop(follower);
+    let keeps_it = || {
+        let pruned = location.run("backup prune --keep 1").unwrap();
+        pruned["kept"].as_array().unwrap().contains(&followed)
+    };
+    assert!(keeps_it());
+
+    let restore = format!(
+        "restore --address {} --allow-non-empty --backup {}",
+        to.grpc,
+        followed.as_str().unwrap()
+    );
+    for (flags, is_protected) in [("", true), (" --at now", false)] {
+        location.run(&format!("{restore}{flags}"))?;
+        location.run(&format!("backup create --address {}", to.grpc))?;
+        assert_eq!(keeps_it(), is_protected, "{flags}");
+    }
+    cli(&new, "get redis.db0 late").map(drop)
+}
