@@ -134,8 +134,9 @@ impl<C: Connection> Backup<'_, C> {
         }
         if let Some(predecessor) = &manifest.predecessor {
             self.job.note_once(format!(
-                "this cluster or a keyspace has replaced that of backup {predecessor} or has lost \
-                 data since, and has not been restored from it; `backup prune` keeps that backup, and `restore` needs --backup"
+                "this cluster may lack data of backup {predecessor}, because its disks are new or it \
+                 has accepted a loss; `backup prune` keeps that backup, and `restore` needs --backup. \
+                 If nothing is missing, remove it with `backup prune --remove`"
             ));
         }
         // Readers ignore it now, and a prune deletes it.
@@ -295,6 +296,10 @@ impl<C: Connection> Backup<'_, C> {
             let Some(earlier) = earlier.filter(|it| it.source == manifest.source) else { continue };
             if folder == Folder::Complete {
                 break;
+            }
+            // Its command may still run, and would overwrite a manifest that names recovery points.
+            if earlier.followed != manifest.followed {
+                continue;
             }
             if !earlier.incarnations.is_same_cluster(&manifest.incarnations) {
                 self.job.note(format!("not continuing {id}, which may be of another cluster"));

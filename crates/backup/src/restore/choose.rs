@@ -123,8 +123,8 @@ impl Search<'_> {
             return Ok(());
         }
         Err(BackupError::Refused(format!(
-            "the newest backup is of a cluster or keyspace that has replaced an earlier one without \
-             all its data; pass {} for the earlier data, or {} for the replacement's",
+            "the newest backup may lack earlier data, because the cluster's disks are new or it has \
+             accepted a loss; pass {} for the earlier data, or {} for the newest",
             lost.join(" or "),
             flags(chosen)
         )))

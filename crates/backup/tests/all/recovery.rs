@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use meridian_backup::{
-    BackupError, Job, RestoreOptions, Restored, Selection, follow, list, restore,
+    BackupError, CreateOptions, Job, RestoreOptions, Restored, Selection, follow, list, restore,
 };
 use meridian_base::random::SplitMix64;
 
@@ -246,4 +246,27 @@ async fn a_damaged_file_blocks_only_the_restores_that_need_it() {
     assert_eq!(records(Some(times[0])).await, Ok(17));
     let error = records(Some(times[1])).await.unwrap_err();
     assert!(error.contains("restores the last state before that"), "{error}");
+}
+
+#[tokio::test]
+async fn a_continuous_backup_does_not_take_over_that_of_another_command() {
+    let (folder, source) = (Folder::new(), one_row_in_each_part(21));
+    source.calls_left.set(Some(10));
+    folder.create(&source, false, false).await.unwrap_err();
+    source.calls_left.set(None);
+    let other = list(&folder.repository).await.unwrap().remove(0).id;
+
+    // It sets this itself when it repeats a backup that has failed.
+    let (job, mut options) = (Job::new(1, None), CreateOptions::default());
+    options.resume = true;
+    let every = Duration::from_millis(20);
+    let stop = async {
+        folder.point(1).await;
+        job.stop();
+    };
+    tokio::join!(Box::pin(follow(&source, &folder.repository, &options, every, &job)), stop)
+        .0
+        .unwrap();
+    let listed = list(&folder.repository).await.unwrap();
+    assert_eq!(listed.iter().find(|it| it.id == other).unwrap().state, "incomplete");
 }

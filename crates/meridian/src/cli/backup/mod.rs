@@ -345,7 +345,7 @@ async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
     let lost = backups.iter().filter_map(|it| it.summary.as_ref()?.predecessor.as_ref());
     for id in BTreeSet::from_iter(lost) {
         output.note(format_args!(
-            "the cluster was replaced or lost data after backup {}",
+            "the cluster may have lost data after backup {}",
             show::text(id.as_bytes())
         ));
     }
