@@ -297,7 +297,7 @@ fn a_later_read_sees_what_an_earlier_one_implies(clients: &mut [Client]) {
         assert!(replies[1].number() >= replies[0].items()[10_500].number());
     });
 
-    // A run of `GET`s is one batch. Every other key is missing for a part of each round.
+    // A run of `GET`s is one batch. One key in its middle is missing for a part of each round.
     let write = |n| {
         let sets =
             (0..12).rev().map(|key| format!("SET run:{key} {n};DEL gap:{key};SET gap:{key} 1"));

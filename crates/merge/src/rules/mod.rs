@@ -96,9 +96,7 @@ impl Rules {
     pub fn to_bytes(&self) -> Bytes {
         self.canonical.clone()
     }
-}
 
-impl Rules {
     fn join(&self, siblings: &[Bytes], join: Join) -> Result<Object, MergeFault> {
         let read = |sibling: &[u8]| {
             validate::document(&self.root, Json::read_strict(sibling)?)

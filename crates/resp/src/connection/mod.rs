@@ -9,8 +9,8 @@ pub(crate) mod fuzzing;
 pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
-pub(crate) mod ordered_reads;
-mod pipeline;
+mod ordered_reads;
+pub(crate) mod pipeline;
 pub(crate) mod read_ahead;
 pub(crate) mod server;
 #[cfg(test)]

@@ -97,10 +97,10 @@ impl RebuildState {
 
     /// Assesses the keyspaces that have waited to learn whether the datacenter is new.
     pub(crate) fn judge_after_founding(&self) {
-        let view = self.cluster.catalog();
-        let is_due =
-            |it: &KeyspaceView| self.cluster.has_seen_founding() && self.awaits_founding(it);
-        for keyspace in view.keyspaces().filter(|it| is_due(it)) {
+        if !self.cluster.has_seen_founding() {
+            return;
+        }
+        for keyspace in self.cluster.catalog().keyspaces().filter(|it| self.awaits_founding(it)) {
             self.health.check(self.judge_taken_over(keyspace.def.id));
         }
     }

@@ -148,13 +148,12 @@ impl Merger {
         values: Vec<Bytes>,
     ) -> Result<(), MergeFault> {
         let (function, bytes) = (self.active(function).await?, total_bytes(&values));
-        let call = move |this: &Self, function: &Loaded, memory: &Memory| match function
-            .code
-            .comparer()
-            .filter(|_| values.len() > 1)
-        {
-            Some(comparer) => comparer.admit(&values).map(|()| Bytes::new()),
-            None => this.call(function, &values, memory).0,
+        let call = move |this: &Self, function: &Loaded, memory: &Memory| {
+            let has_stored_value = values.len() > 1;
+            match function.code.comparer().filter(|_| has_stored_value) {
+                Some(comparer) => comparer.admit(&values).map(|()| Bytes::new()),
+                None => this.call(function, &values, memory).0,
+            }
         };
         let result = match function.runs_inline(bytes) {
             true => call(self, &function, &Memory::default()),
