@@ -134,9 +134,8 @@ impl<C: Connection> Backup<'_, C> {
         }
         if let Some(predecessor) = &manifest.predecessor {
             self.job.note_once(format!(
-                "this cluster may lack data of backup {predecessor}, because its disks are new or it \
-                 has accepted a loss; `backup prune` keeps that backup, and `restore` needs --backup. \
-                 If nothing is missing, remove it with `backup prune --remove`"
+                "this cluster may lack data of backup {predecessor}, because it began empty or \
+                 has accepted a loss; `backup prune` keeps that backup, and `restore` needs --backup"
             ));
         }
         // Readers ignore it now, and a prune deletes it.

@@ -176,7 +176,9 @@ impl Subsystems {
         let progress = build!(ProgressChecks { env cluster rpc; disk waiting nodes });
         let pubsub = build!(PubSub: env store cluster rpc);
         let gossiper = build!(Gossiper { env store cluster rpc });
-        let discovery = build!(Discovery { env cluster rpc bootstrap; waiting confirmed changed });
+        let first_incarnation = store.first_incarnation().ok();
+        let discovery = build!(Discovery { env store cluster rpc bootstrap first_incarnation; heard
+            waiting confirmed changed });
         let clock_poller = build!(ClockPoller { env store health cluster rpc });
         let is_first_start = opened.first;
         let identity_check = build!(IdentityCheck { env store cluster rpc is_first_start });
@@ -197,7 +199,7 @@ impl Subsystems {
         let handoff = build!(Handoff { env store health cluster rpc hints pause; waits });
 
         let process = env.random();
-        let disk_began = store.first_incarnation().ok().map(|it| it.began());
+        let disk_began = first_incarnation.map(|it| it.began());
         let rebuild_state = build!(RebuildState { env store health cluster replica disk_began process;
             reports status readings });
         let gaps = Arc::new(Gaps::default());
@@ -327,8 +329,7 @@ impl Subsystems {
         let exporter = build!(Exporter { env store cluster rpc replica hints batchlog catalog_sync
             modes read_coordinator watches });
         let changes = build!(ChangeLister { cluster exporter watches });
-        let activity = build!(TableActivity { env store cluster rpc exporter; start
-            first_incarnation });
+        let activity = build!(TableActivity { env store cluster rpc discovery exporter; start });
         let backups = build!(BackupAdmin { env cluster; worker reports });
         let status = build!(Status { env health cluster rpc load hints rebuild_state reporter
             verifier });

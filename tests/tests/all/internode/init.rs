@@ -161,6 +161,7 @@ async fn the_only_founder_rebuilds_after_it_has_lost_its_disk() -> Result<()> {
     shows("nodes", "waiting").await?;
     run("table create app.notes")?;
     run("put app.notes ann hello")?;
+    run("backup create backups")?;
     run("layout join local-2 --commit --wait")?;
 
     drop(founder);
@@ -168,8 +169,11 @@ async fn the_only_founder_rebuilds_after_it_has_lost_its_disk() -> Result<()> {
     let founder = start(folder, "local-1", &[])?;
     shows("status", "of 2 nodes").await.with_context(|| founder.log())?;
     shows("get app.notes ann --consistency one", "hello").await?;
-
     shows("get app.notes ann --consistency all", "hello").await?;
+
+    // No disk of the first backup is left, but its data is.
+    shows("backup create backups", "").await?;
+    run("restore backups --table app.notes --as app.copy")?;
 
     // While no member runs, it cannot know of them. Their return must destroy neither history.
     drop((founder, newcomer));

@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_service::{CallContext, RequestError};
-use meridian_store::{Store, StoreError};
-use meridian_types::{Incarnation, NodeId};
+use meridian_store::Store;
+use meridian_types::{Incarnation, KeyspaceDef, NodeId};
 use meridian_wire::operations::{
     AdminOperation, GetTableActivityRequest, GetTableActivityResponse,
 };
 use meridian_wire::records::{FORMAT, LOSS_PREFIX, incarnation_name};
+use meridian_wire::v1::Lineage;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::export::Exporter;
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Spawner, spawner};
-use crate::net::{Rpc, operation_failed};
+use crate::net::{Discovery, Rpc, operation_failed};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,10 +28,10 @@ pub(crate) struct TableActivity {
     pub(crate) store: Store,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Arc<Rpc>,
+    pub(crate) discovery: Arc<Discovery>,
     pub(crate) exporter: Arc<Exporter>,
     /// Tells this store's write marks from those before a restart. It is drawn on first use.
     pub(crate) start: OnceLock<u64>,
-    pub(crate) first_incarnation: OnceLock<Incarnation>,
 }
 
 impl TableActivity {
@@ -39,17 +40,19 @@ impl TableActivity {
         context: CallContext,
         request: GetTableActivityRequest,
     ) -> Result<GetTableActivityResponse, RequestError> {
-        let own = self.incarnations().await;
         let peers =
             Vec::from_iter(self.cluster.others().map(|it| it.id).filter(|_| !request.local));
         let answers =
             join_all(Vec::from_iter(peers.iter().map(|node| self.ask(&context, *node)))).await;
         let (mut response, start) =
             (GetTableActivityResponse::default(), self.start.get_or_init(|| self.env.random()));
-        let mut answered = BTreeMap::from([(self.env.id(), own)]);
+        let mut answered = BTreeMap::from([(self.env.id(), self.incarnations())]);
         response.backup_format = FORMAT;
-        let losses = self.try_off_thread(|this| this.accepted_losses()).await;
-        response.replica_incarnations = losses.map_err(|why| operation_failed(why, false))?;
+        let lineage = self.try_off_thread(|this| this.discovery.lineage()).await;
+        let lineage = lineage.map_err(|why| operation_failed(why, false))?;
+        let founder = (lineage.incarnation != 0)
+            .then(|| incarnation_name(NodeId(lineage.founder), Incarnation(lineage.incarnation)));
+        response.replica_incarnations = self.history_of_keyspaces(&lineage, founder.as_deref());
         for (node, answer) in peers.iter().zip(&answers) {
             let Some(answer) = answer else { continue };
             answered.insert(*node, answer.incarnations.clone());
@@ -72,7 +75,7 @@ impl TableActivity {
             }
         }
         response.residencies = crate::cluster::residencies(&self.store.catalog());
-        response.incarnations = answered.values().flatten().cloned().collect();
+        response.incarnations = answered.values().flatten().cloned().chain(founder).collect();
         let silent = peers.into_iter().filter(|node| !answered.contains_key(node));
         (response.silent, response.refusing) =
             (self.exporter.names(silent), self.exporter.names(refusing));
@@ -101,25 +104,19 @@ impl TableActivity {
         response.silent_keyspaces.extend(has_silent_quorum.then(|| name.clone()));
     }
 
-    /// The last loss that this node has accepted in each keyspace.
-    fn accepted_losses(&self) -> Result<Vec<String>, StoreError> {
-        let mut losses = Vec::new();
-        for keyspace in self.store.catalog().keyspaces() {
-            let accepted = self.store.accepted_loss(keyspace.id)?;
-            losses.extend(accepted.map(|at| format!("{}/{LOSS_PREFIX}{}", keyspace.name, at.0)));
+    /// For each keyspace, an entry that only its drop changes, and one for its last accepted loss.
+    fn history_of_keyspaces(&self, lineage: &Lineage, founder: Option<&str>) -> Vec<String> {
+        let mut entries = Vec::new();
+        for KeyspaceDef { name, id, .. } in self.store.catalog().keyspaces() {
+            entries.extend(founder.map(|founder| format!("{name}/{founder}-{:08x}", id.0)));
+            entries.extend(lineage.losses.get(&id.0).map(|at| format!("{name}/{LOSS_PREFIX}{at}")));
         }
-        Ok(losses)
+        entries
     }
 
-    /// A full disk must not prevent a backup, so the first incarnation may be missing.
-    async fn incarnations(self: &Arc<Self>) -> Vec<String> {
-        if self.first_incarnation.get().is_none()
-            && let Ok(Ok(first)) = self.off_thread(|this| this.store.first_incarnation()).await
-        {
-            self.first_incarnation.get_or_init(|| first);
-        }
-        let (first, current) = (self.first_incarnation.get(), self.store.actor().incarnation);
-        first.into_iter().chain([&current]).map(|it| incarnation_name(self.env.id(), *it)).collect()
+    fn incarnations(&self) -> Vec<String> {
+        let (first, current) = (self.discovery.first_incarnation, self.store.actor().incarnation);
+        first.into_iter().chain([current]).map(|it| incarnation_name(self.env.id(), it)).collect()
     }
 
     async fn ask(&self, context: &CallContext, node: NodeId) -> Option<GetTableActivityResponse> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_transport::{DiscoveryClient, DiscoveryError};
 use meridian_types::NodeId;
-use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse, Member, StoredMembers};
+use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse, Lineage, Member, StoredMembers};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::file;
@@ -113,6 +113,8 @@ pub struct Bootstrap {
     pub(super) seeds: Vec<String>,
     pub(super) own: Member,
     pub(super) topology: String,
+    /// What the node had heard before this start.
+    pub(super) lineage: Lineage,
     cluster: String,
     /// Earlier records, which may include one of this node.
     known: Vec<Member>,
@@ -204,7 +206,8 @@ impl Bootstrap {
         };
         let seeds = settings.seeds.iter().filter(|seed| **seed != own.internode).cloned().collect();
         let cluster = settings.cluster.clone().unwrap_or_default();
-        Self { client, seeds, own, topology: String::new(), cluster, known: Vec::new() }
+        let (topology, lineage, known) = Default::default();
+        Self { client, seeds, own, topology, lineage, cluster, known }
     }
 
     /// Takes the stored records, and returns the stored ID, cluster name and topology.
@@ -213,7 +216,7 @@ impl Bootstrap {
         stored: StoredMembers,
         settings: &DiscoverySettings,
     ) -> Result<(u32, String, String), SeedError> {
-        let StoredMembers { cluster, topology, own, peers } = stored;
+        let StoredMembers { cluster, topology, own, peers, lineage } = stored;
         let own = own.unwrap_or_default();
         let is_other = (&own.name, &own.datacenter) != (&settings.name, &settings.datacenter);
         // With a configured ID, the store makes this check.
@@ -222,7 +225,7 @@ impl Bootstrap {
             return Err(SeedError::OtherNode { data_dir, name, datacenter });
         }
         let id = own.id;
-        self.known = peers;
+        (self.known, self.lineage) = (peers, lineage.unwrap_or_default());
         self.known.push(own);
         Ok((id, cluster, topology))
     }

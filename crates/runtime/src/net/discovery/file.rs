@@ -85,6 +85,7 @@ mod tests {
             topology: "one-node".into(),
             own: Some(member(1, "a")),
             peers: vec![peer],
+            lineage: None,
         };
         assert_eq!(encode(&members), VERSION_1);
         assert_eq!(decode(VERSION_1), Some(members));

@@ -7,16 +7,18 @@
 mod admission;
 mod bootstrap;
 mod file;
+mod lineage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::{join_all, select};
 use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_store::{Store, StoreError};
 use meridian_topology::NodeInfo;
 use meridian_transport::{DiscoveryError, LinkState, PeerState};
-use meridian_types::NodeId;
-use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse, Member, StoredMembers};
+use meridian_types::{Incarnation, NodeId};
+use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse, Lineage, Member, StoredMembers};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -44,10 +46,15 @@ const WARN_EVERY_MS: u64 = 60_000;
 /// Advertises this node's addresses, learns those of its peers, and answers as a seed.
 pub(crate) struct Discovery {
     pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Arc<Rpc>,
     /// `None` on a host without discovery, such as the simulator.
     pub(crate) bootstrap: Option<Bootstrap>,
+    /// That of the data directory, unless the disk was full at the start.
+    pub(crate) first_incarnation: Option<Incarnation>,
+    /// What the peers have told since the start.
+    pub(crate) heard: Mutex<Lineage>,
     pub(crate) waiting: Mutex<Waiting>,
     /// The peers whose records came from the address that this node dials.
     pub(crate) confirmed: Mutex<BTreeSet<NodeId>>,
@@ -99,6 +106,19 @@ impl Discovery {
         self.cluster.topology().nodes().iter().filter(is_member).map(member).collect()
     }
 
+    /// The cluster's lineage, as far as this node knows it.
+    pub(crate) fn lineage(&self) -> Result<Lineage, StoreError> {
+        let mut all = lineage::of_store(&self.store, self.env.id(), self.first_incarnation)?;
+        lineage::join(&mut all, &self.inherited());
+        Ok(all)
+    }
+
+    fn inherited(&self) -> Lineage {
+        let mut all = self.bootstrap.as_ref().map(|it| it.lineage.clone()).unwrap_or_default();
+        lineage::join(&mut all, &self.heard.lock());
+        all
+    }
+
     /// The running nodes that are not members yet.
     pub(crate) fn waiting(&self) -> Vec<Member> {
         self.waiting.lock().list(self.known(), self.env.now())
@@ -125,7 +145,7 @@ impl Discovery {
             }
         };
         match accepted {
-            Ok(()) => response.members = self.members(),
+            Ok(()) => (response.members, response.lineage) = (self.members(), self.lineage().ok()),
             Err(Refusal { why, retry }) => (response.refusal, response.retry) = (why, retry),
         }
         Some(DiscoveryResponse { cluster, ..response })
@@ -187,6 +207,13 @@ impl Discovery {
         // Joining two clusters would let the tables and layouts of one replace those of the other.
         if let Some(member) = new.first().filter(|_| self.cluster.has_always_been_alone()) {
             return self.cluster.note_earlier_cluster(&member.name);
+        }
+        // A node that only waits to join may come from a cluster that was lost.
+        let is_member = |it: &Member| known.iter().any(|member| member.id == it.id);
+        if let Some(theirs) = answer.lineage.filter(|_| sender.as_ref().is_some_and(is_member))
+            && lineage::join(&mut self.heard.lock(), &theirs)
+        {
+            self.changed.notify_one();
         }
         self.edit_book(|book| {
             for member in known {
@@ -356,7 +383,7 @@ impl Discovery {
             peers.extend(others.map(|it| Member { joined: false, ..it.clone() }));
         }
         let (cluster, topology) = (self.env.options().cluster.clone(), bootstrap.topology.clone());
-        StoredMembers { cluster, topology, own: self.own(), peers }
+        StoredMembers { cluster, topology, own: self.own(), peers, lineage: Some(self.inherited()) }
     }
 
     fn own(&self) -> Option<Member> {
