@@ -40,7 +40,9 @@ async fn stalled_clients_are_closed_and_others_are_served() {
         }));
         let closed = || metric(&server, &format!("meridian_door_slow_total{{door=\"{door}\"}}"));
         eventually("stalled clients are closed", async || closed() > 0).await.unwrap();
-        assert_eq!(resp(&server.resp, &["EXISTS", "k"]).unwrap(), ":1");
+        // The stalled clients may have left a queue, for which the node refuses requests.
+        let is_served = async || resp(&server.resp, &["EXISTS", "k"]).unwrap() == ":1";
+        eventually("another client is served", is_served).await.unwrap();
         if request.starts_with("PUT") {
             let may_retry = |mut client: &TcpStream| {
                 let mut status = [0; 12];

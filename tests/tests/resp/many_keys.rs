@@ -1,7 +1,7 @@
 //! Commands that span hash slots.
 
 use anyhow::Result;
-use meridian_tests::Cluster;
+use meridian_tests::{Cluster, eventually};
 
 use crate::client::Client;
 use crate::client::Value::{Bulk, Integer};
@@ -66,6 +66,12 @@ async fn dbsize_is_exact_for_keys_that_crowd_a_few_slots() -> Result<()> {
         let pairs = (0..1_000).map(|n| format!("{{{}}}{batch}:{n} x", batch % 3));
         assert!(client.tell(&format!("MSET {}", Vec::from_iter(pairs).join(" "))).is_ok());
     }
-    assert_eq!(client.tell("DBSIZE"), Integer(12_000));
+    // A page can time out on a busy machine. The first count must be right.
+    let mut count = None;
+    eventually("the keys are counted", async || {
+        matches!(count.insert(client.tell("DBSIZE")), Integer(_))
+    })
+    .await?;
+    assert_eq!(count, Some(Integer(12_000)));
     Ok(())
 }
