@@ -1,5 +1,7 @@
 //! Encodes tuples as bytes that sort like the tuples, in the format of FoundationDB's tuple layer.
 
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -24,9 +26,38 @@ const SIGN: u64 = 1 << 63;
 /// # use meridian_client_wire::SortKey;
 /// assert!(SortKey::of("order").with(9) < SortKey::of("order").with(10));
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, Default)]
 #[must_use]
-pub struct SortKey(Vec<u8>);
+pub struct SortKey {
+    bytes: Vec<u8>,
+    has_rounded_time: bool,
+}
+
+impl PartialEq for SortKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for SortKey {}
+
+impl PartialOrd for SortKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for SortKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.bytes.cmp(&other.bytes)
+    }
+}
+
+impl Hash for SortKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.bytes.hash(state);
+    }
+}
 
 /// One part of a [`SortKey`].
 #[derive(Clone, Debug, PartialEq)]
@@ -44,6 +75,8 @@ pub enum SortKeyPart {
     Float(f64),
     /// A boolean.
     Bool(bool),
+    /// The Unix milliseconds of a time that had finer digits. It decodes as [`Self::Integer`].
+    RoundedTime(i64),
 }
 
 impl SortKey {
@@ -63,6 +96,12 @@ impl SortKey {
         self
     }
 
+    /// Whether it has a time that was rounded, so that other times give the same key.
+    #[must_use]
+    pub const fn has_rounded_time(&self) -> bool {
+        self.has_rounded_time
+    }
+
     /// The parts of a sort key, or `None` if it is not an encoded tuple.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Vec<SortKeyPart>> {
@@ -73,7 +112,7 @@ impl SortKey {
             parts.push(part);
         }
         // The parts of a padded integer would name another item.
-        (encoded.0 == bytes).then_some(parts)
+        (encoded.bytes == bytes).then_some(parts)
     }
 
     fn push(&mut self, part: &SortKeyPart) {
@@ -81,31 +120,35 @@ impl SortKey {
             SortKeyPart::Bytes(bytes) => self.push_string(BYTES, bytes),
             SortKeyPart::Text(text) => self.push_string(TEXT, text.as_bytes()),
             SortKeyPart::Integer(number) => self.push_integer(*number < 0, number.unsigned_abs()),
+            SortKeyPart::RoundedTime(millis) => {
+                self.has_rounded_time = true;
+                self.push(&SortKeyPart::Integer(*millis));
+            }
             SortKeyPart::Unsigned(number) => self.push_integer(false, *number),
             SortKeyPart::Float(number) => {
                 let flipped = if number.is_sign_negative() { u64::MAX } else { SIGN };
-                self.0.push(FLOAT);
-                self.0.extend((number.to_bits() ^ flipped).to_be_bytes());
+                self.bytes.push(FLOAT);
+                self.bytes.extend((number.to_bits() ^ flipped).to_be_bytes());
             }
-            SortKeyPart::Bool(value) => self.0.push(if *value { TRUE } else { FALSE }),
+            SortKeyPart::Bool(value) => self.bytes.push(if *value { TRUE } else { FALSE }),
         }
     }
 
     fn push_string(&mut self, tag: u8, bytes: &[u8]) {
-        self.0.push(tag);
+        self.bytes.push(tag);
         for &byte in bytes {
-            self.0.push(byte);
-            self.0.extend((byte == 0).then_some(ESCAPE));
+            self.bytes.push(byte);
+            self.bytes.extend((byte == 0).then_some(ESCAPE));
         }
-        self.0.push(0);
+        self.bytes.push(0);
     }
 
     fn push_integer(&mut self, is_negative: bool, magnitude: u64) {
         let length = (0..8_u8).find(|bytes| magnitude >> (8 * bytes) == 0).unwrap_or(8);
         let (tag, bits) =
             if is_negative { (ZERO - length, !magnitude) } else { (ZERO + length, magnitude) };
-        self.0.push(tag);
-        self.0.extend(&bits.to_be_bytes()[usize::from(8 - length)..]);
+        self.bytes.push(tag);
+        self.bytes.extend(&bits.to_be_bytes()[usize::from(8 - length)..]);
     }
 }
 
@@ -144,7 +187,7 @@ fn take_string(rest: &mut &[u8]) -> Option<Vec<u8>> {
 
 impl From<SortKey> for Bytes {
     fn from(key: SortKey) -> Self {
-        key.0.into()
+        key.bytes.into()
     }
 }
 
@@ -171,9 +214,13 @@ impl From<SystemTime> for SortKeyPart {
     /// Rounds down to milliseconds.
     fn from(time: SystemTime) -> Self {
         let saturated = |millis: u128| i64::try_from(millis).unwrap_or(i64::MAX);
-        Self::Integer(match time.duration_since(UNIX_EPOCH) {
-            Ok(since) => saturated(since.as_millis()),
-            Err(before) => -saturated(before.duration().as_nanos().div_ceil(1_000_000)),
-        })
+        let (millis, distance) = match time.duration_since(UNIX_EPOCH) {
+            Ok(since) => (saturated(since.as_millis()), since),
+            Err(it) => (-saturated(it.duration().as_nanos().div_ceil(1_000_000)), it.duration()),
+        };
+        match distance.subsec_nanos() % 1_000_000 {
+            0 => Self::Integer(millis),
+            _ => Self::RoundedTime(millis),
+        }
     }
 }

@@ -3,7 +3,9 @@ package meridian
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -121,7 +123,14 @@ func newItemWrite(m *pb.ItemWrite, key sortkey.Key, options []WriteOption) ItemW
 	encoded, keyErr := encodeSortKey(key)
 	o, err := applyOptions(options, m.GetPut() != nil || m.GetTouch())
 	m.SortKey, m.Context, m.Expiry, m.Condition, m.IfVersion = encoded, o.context, o.expiry, o.condition, o.version
+	tuple, _ := key.(sortkey.Tuple)
+	m.RoundedTime = slices.ContainsFunc(tuple, isRoundedTime)
 	return ItemWrite{m, cmp.Or(keyErr, err)}
+}
+
+func isRoundedTime(part any) bool {
+	at, ok := part.(time.Time)
+	return ok && at.Nanosecond()%int(time.Millisecond) != 0
 }
 
 // A ConditionError is the [ErrConditionFailed] of a write to a partition. If an atomic batch has a

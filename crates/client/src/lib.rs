@@ -145,7 +145,8 @@ pub use meridian_client_wire::{SortKey, SortKeyPart};
 pub use options::{ClientOptions, Password};
 pub use page::Page;
 pub use partition::{
-    Item, ItemQuery, ItemWrite, ItemsWritten, Partition, SortKeyBound, SortKeyPrefix, SortKeyRange,
+    Item, ItemKey, ItemQuery, ItemWrite, ItemsWritten, Partition, SortKeyBound, SortKeyPrefix,
+    SortKeyRange,
 };
 pub use routing::KnownNode;
 pub use security::Security;

@@ -143,10 +143,10 @@ impl Partition {
     /// Writes an item without a context. In a `siblings` table, existing values remain as siblings.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// The sort key has a time that was rounded, and its item exists. Otherwise see [`ClientError`].
     pub async fn put(
         &self,
-        sort_key: impl Into<Bytes>,
+        sort_key: impl Into<ItemKey>,
         value: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
         self.write([ItemWrite::put(sort_key, value)]).await.map(drop)
@@ -295,6 +295,31 @@ macro_rules! prefixes {
 prefixes!(false: &'static str, &'static [u8], String, Vec<u8>, Bytes);
 prefixes!(true: SortKey);
 
+/// The sort key of a put: text, bytes or a [`SortKey`].
+#[derive(Clone, Debug)]
+pub struct ItemKey {
+    bytes: Bytes,
+    has_rounded_time: bool,
+}
+
+macro_rules! item_keys {
+    ($($type:ty),*) => {
+        $(impl From<$type> for ItemKey {
+            fn from(key: $type) -> Self {
+                Self { bytes: key.into(), has_rounded_time: false }
+            }
+        })*
+    };
+}
+
+item_keys!(&'static str, String, &'static [u8], Vec<u8>, Box<[u8]>, bytes::BytesMut, Bytes);
+
+impl From<SortKey> for ItemKey {
+    fn from(key: SortKey) -> Self {
+        Self { has_rounded_time: key.has_rounded_time(), bytes: key.into() }
+    }
+}
+
 /// The read of a range of items.
 #[derive(Clone)]
 #[must_use]
@@ -351,8 +376,11 @@ impl ItemWrite {
     }
 
     /// Writes an item.
-    pub fn put(sort_key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self::new(sort_key.into(), Some(Action::Put(value.into())))
+    pub fn put(sort_key: impl Into<ItemKey>, value: impl Into<Bytes>) -> Self {
+        let ItemKey { bytes, has_rounded_time } = sort_key.into();
+        let mut write = Self::new(bytes, Some(Action::Put(value.into())));
+        write.0.rounded_time = has_rounded_time;
+        write
     }
 
     /// Deletes an item.

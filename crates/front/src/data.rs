@@ -10,6 +10,7 @@ use meridian_wire::client::{DataOperation, Defaults, batches};
 use meridian_wire::v1::{self, batch_step, item_write::Action};
 
 use crate::access::{Principal, permissions};
+use crate::rounded_times::{self, Placed};
 use crate::validate::{check_context, check_cursor, check_session, invalid};
 use crate::write_ids::Content;
 use crate::{Cost, DoorLimits, Front, LaterPage, weight};
@@ -49,6 +50,19 @@ pub trait DataRequest: DataOperation {
 
     /// Sets the cursor of a response that is a page.
     fn set_next(_page: &mut Self::Response, _next: Bytes) {}
+
+    /// Adds the conditions that puts with rounded times need, and returns their positions.
+    ///
+    /// # Errors
+    /// Two of them name the same item.
+    fn guard_rounded_times(&mut self) -> Result<Vec<u32>, RequestError> {
+        Ok(Vec::new())
+    }
+
+    /// The positions of the writes whose conditions did not hold.
+    fn failed(_response: &Self::Response) -> &[u32] {
+        &[]
+    }
 
     /// The tables that it uses besides that of its common fields.
     ///
@@ -126,7 +140,7 @@ impl Front {
         &self,
         caller: &Principal,
         context: CallContext,
-        request: O,
+        mut request: O,
         (call, other_tables): (DataCall, Vec<TableName>),
         size: Result<Size, RequestError>,
     ) -> Result<DataOutcome, RequestError> {
@@ -137,7 +151,8 @@ impl Front {
                 self.authorize(caller, permission(table))?;
             }
             let Size { elements, cost } = size?;
-            let weight = weight::of(cost.bytes, elements);
+            let (weight, guarded) =
+                (weight::of(cost.bytes, elements), request.guard_rounded_times()?);
             check_session(call.session.as_deref().unwrap_or_default())?;
             self.limiter().admit(caller, cost)?;
             let (_running, mut context) =
@@ -149,8 +164,13 @@ impl Front {
                 None
             };
             let served: Transacting<'_, (Cost, DataResponse, Option<Bytes>)> = Box::pin(async {
-                let DataReply { response, session } =
+                let DataReply { mut response, session } =
                     self.service.data(context, call, Box::new(request)).await?;
+                if !guarded.is_empty() {
+                    let message = O::response_of(response)?;
+                    rounded_times::check(&guarded, O::failed(&message))?;
+                    response = DataResponse::of(message);
+                }
                 let (cost, response) = with_cost::<O>(response, self.limiter().has_users())?;
                 self.reads.note(cost.bytes);
                 Ok((cost, response, session))
@@ -231,6 +251,15 @@ impl DataRequest for v1::WriteItemsRequest {
         self.writes.iter().fold(Content::default(), Content::item_write)
     }
 
+    fn guard_rounded_times(&mut self) -> Result<Vec<u32>, RequestError> {
+        let place = |(position, write)| Placed { position, partition: ("", b""), write };
+        rounded_times::guard((0..).zip(&mut self.writes).map(place))
+    }
+
+    fn failed(response: &Self::Response) -> &[u32] {
+        &response.failed
+    }
+
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
         limits.data.check_key(&self.partition)?;
         check_count(limits, "writes", self.writes.len())?;
@@ -271,6 +300,17 @@ impl DataRequest for v1::CommitBatchRequest {
 
     fn content(&self) -> Content {
         self.steps.iter().fold(Content::default(), Content::step)
+    }
+
+    fn guard_rounded_times(&mut self) -> Result<Vec<u32>, RequestError> {
+        rounded_times::guard((0..).zip(&mut self.steps).filter_map(|(position, step)| {
+            let Some(batch_step::Action::Item(write)) = &mut step.action else { return None };
+            Some(Placed { position, partition: (&step.table, &step.key), write })
+        }))
+    }
+
+    fn failed(response: &Self::Response) -> &[u32] {
+        &response.failed
     }
 
     fn other_tables(&self) -> Result<Vec<TableName>, RequestError> {

@@ -19,6 +19,7 @@ mod paging;
 mod password;
 mod pubsub;
 mod read_room;
+mod rounded_times;
 pub mod token;
 mod trace;
 pub mod validate;

@@ -99,7 +99,9 @@ pub enum KeyType {
 impl KeyType {
     const fn of(part: &SortKeyPart) -> Self {
         match part {
-            SortKeyPart::Integer(_) | SortKeyPart::Unsigned(_) => Self::Integer,
+            SortKeyPart::Integer(_) | SortKeyPart::Unsigned(_) | SortKeyPart::RoundedTime(_) => {
+                Self::Integer
+            }
             SortKeyPart::Float(_) => Self::Float,
             SortKeyPart::Text(_) => Self::Text,
             SortKeyPart::Bytes(_) => Self::Bytes,
@@ -259,7 +261,7 @@ impl BoundPart {
 fn value(part: &SortKeyPart, other: &SortKeyPart, now: Millis) -> Option<f64> {
     let is_time = matches!(other, SortKeyPart::Integer(EARLIEST_TIME..));
     match part {
-        SortKeyPart::Integer(number) => Some(*number as f64),
+        SortKeyPart::Integer(number) | SortKeyPart::RoundedTime(number) => Some(*number as f64),
         SortKeyPart::Unsigned(number) => Some(*number as f64),
         SortKeyPart::Float(number) => Some(*number),
         SortKeyPart::Text(text) if is_time && text == "now" => Some(now.0 as f64),

@@ -464,7 +464,10 @@ type ItemWrite struct {
 	Context   []byte    `protobuf:"bytes,6,opt,name=context,proto3,oneof" json:"context,omitempty"`
 	Condition Condition `protobuf:"varint,7,opt,name=condition,proto3,enum=meridian.v1.Condition" json:"condition,omitempty"`
 	// The item must still have this version, which the write then replaces.
-	IfVersion     *string `protobuf:"bytes,8,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	IfVersion *string `protobuf:"bytes,8,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	// The client has rounded a time in `sort_key`, so another time may have the same key. A put
+	// without a context or condition is then refused if the item exists.
+	RoundedTime   bool `protobuf:"varint,10,opt,name=rounded_time,json=roundedTime,proto3" json:"rounded_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -575,6 +578,13 @@ func (x *ItemWrite) GetIfVersion() string {
 		return *x.IfVersion
 	}
 	return ""
+}
+
+func (x *ItemWrite) GetRoundedTime() bool {
+	if x != nil {
+		return x.RoundedTime
+	}
+	return false
 }
 
 type isItemWrite_Action interface {
@@ -709,7 +719,7 @@ const file_meridian_v1_items_proto_rawDesc = "" +
 	"\tpartition\x18\x03 \x01(\fR\tpartition\x12.\n" +
 	"\x06writes\x18\x04 \x03(\v2\x16.meridian.v1.ItemWriteR\x06writes\x12\x1e\n" +
 	"\bwrite_id\x18\x05 \x01(\fH\x00R\awriteId\x88\x01\x01B\v\n" +
-	"\t_write_id\"\xf7\x02\n" +
+	"\t_write_id\"\x9a\x03\n" +
 	"\tItemWrite\x12\x19\n" +
 	"\bsort_key\x18\x01 \x01(\fR\asortKey\x12\x12\n" +
 	"\x03put\x18\x02 \x01(\fH\x00R\x03put\x12\x18\n" +
@@ -720,7 +730,9 @@ const file_meridian_v1_items_proto_rawDesc = "" +
 	"\acontext\x18\x06 \x01(\fH\x01R\acontext\x88\x01\x01\x124\n" +
 	"\tcondition\x18\a \x01(\x0e2\x16.meridian.v1.ConditionR\tcondition\x12\"\n" +
 	"\n" +
-	"if_version\x18\b \x01(\tH\x02R\tifVersion\x88\x01\x01B\b\n" +
+	"if_version\x18\b \x01(\tH\x02R\tifVersion\x88\x01\x01\x12!\n" +
+	"\frounded_time\x18\n" +
+	" \x01(\bR\vroundedTimeB\b\n" +
 	"\x06actionB\n" +
 	"\n" +
 	"\b_contextB\r\n" +

@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 from cluster import Cluster, eventually
@@ -28,6 +29,17 @@ def test_a_context_replaces_siblings(client: Client) -> None:
     assert table.get("ann").value == b""
     table.delete("ann")
     assert table.get("ann").values == ()
+
+
+def test_a_rounded_time_replaces_no_other_item(client: Client) -> None:
+    room = client.create_table("app.times", policy="lww", sort_key=True).partition("lobby")
+    whole = datetime(2026, 1, 31, tzinfo=UTC)
+    room.put((whole.replace(microsecond=1), "ann"), "first")
+    with pytest.raises(meridian.MeridianError, match="whole milliseconds"):
+        room.put((whole.replace(microsecond=2), "ann"), "other")
+    assert [item.value for item in room.range()] == [b"first"]
+    room.put((whole, "ann"), "by name")
+    assert [item.value for item in room.range()] == [b"by name"]
 
 
 def test_scans_and_values_above_the_default_grpc_limit(client: Client) -> None:

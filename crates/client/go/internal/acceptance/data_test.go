@@ -123,6 +123,12 @@ func (c *cluster) testArguments(t *testing.T) {
 		failsWith(t, err, meridian.ErrInvalid)
 	}
 
+	check(t, errorOf(client.CreateTable(ctx, "app.times", meridian.TableOptions{SortKey: true})))
+	times, whole := client.Table("app.times").Partition("p"), time.UnixMilli(7)
+	check(t, times.Put(ctx, sortkey.Tuple{whole.Add(1)}, []byte("first")))
+	failsWith(t, times.Put(ctx, sortkey.Tuple{whole.Add(2)}, []byte("other")), meridian.ErrInvalid)
+	check(t, times.Put(ctx, sortkey.Tuple{whole}, []byte("by name")))
+
 	must(table.List("l").Push(ctx, meridian.Right, nil, nil))(t)
 	equal(t, must(table.List("l").Find(ctx, meridian.Right, nil))(t), 1)
 	failsWith(t, errorOf(table.SortedSet("z").Add(ctx, meridian.Scored{Score: math.NaN()})), meridian.ErrNotCountable)

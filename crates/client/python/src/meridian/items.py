@@ -2,7 +2,7 @@
 
 from dataclasses import KW_ONLY, dataclass
 
-from meridian.sort_keys import SortKey, encode
+from meridian.sort_keys import SortKey, _has_rounded_time, encode
 from meridian.v1 import client_pb2
 from meridian.v1 import items_pb2 as pb
 from meridian.values import Data, Refusal, Row, Value, _after, _encode, _values
@@ -126,6 +126,7 @@ def _item_write(write: ItemWrite) -> pb.ItemWrite:
     else:
         raise TypeError(f"expected the write of an item, not {type(write).__name__}")
     message.MergeFrom(pb.ItemWrite(sort_key=encode(write.sort_key), if_version=write.if_version))
+    message.rounded_time = _has_rounded_time(write.sort_key)
     if write.if_absent and write.if_present:
         raise ValueError("give if_absent or if_present, not both")
     if write.if_absent:

@@ -44,6 +44,11 @@ def to_time(millis: int) -> datetime:
     return _EPOCH + millis * _MILLISECOND
 
 
+def _has_rounded_time(key: SortKey) -> bool:
+    parts = key if isinstance(key, tuple) else (key,)
+    return any(isinstance(it, datetime) and (it - _EPOCH) % _MILLISECOND for it in parts)
+
+
 def _encode_part(part: Part) -> bytes:
     match part:
         case bytes() | str():

@@ -292,8 +292,9 @@ pub(in crate::cli) async fn item(command: ItemCommand, output: Output) -> Result
 
 async fn put(on: &OnPartition<Put>, output: Output) -> Result<(), Failure> {
     let args = &on.args.own;
-    let sort_key = Bytes::from(args.item.keys.format.parse(&args.item.sort_key)?);
-    let write = args.replacing.add_to(ItemWrite::put(sort_key.clone(), kv::value(&args.value)?))?;
+    let given = args.item.keys.format.parse(&args.item.sort_key)?;
+    let sort_key = Bytes::from(given.clone());
+    let write = args.replacing.add_to(ItemWrite::put(given, kv::value(&args.value)?))?;
     let mut write = args.ttl.into_iter().fold(write, ItemWrite::ttl);
     if args.if_absent || args.if_present {
         write =

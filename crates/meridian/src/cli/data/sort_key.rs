@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::ValueEnum;
-use meridian_client::{Millis, SortKey, SortKeyPart};
+use meridian_client::{ItemKey, Millis, SortKey, SortKeyPart};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -44,6 +44,15 @@ impl From<Given> for Bytes {
             Given::Text(text) => text.into(),
             Given::Bytes(bytes) => bytes,
             Given::Tuple(tuple) => tuple.into(),
+        }
+    }
+}
+
+impl From<Given> for ItemKey {
+    fn from(given: Given) -> Self {
+        match given {
+            Given::Tuple(tuple) => tuple.into(),
+            other => Bytes::from(other).into(),
         }
     }
 }

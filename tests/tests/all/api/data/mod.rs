@@ -4,6 +4,7 @@ mod bounds;
 mod cli;
 mod permissions;
 mod rest;
+mod rounded_times;
 mod sdk;
 mod siblings;
 
