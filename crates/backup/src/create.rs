@@ -135,7 +135,8 @@ impl<C: Connection> Backup<'_, C> {
         if let Some(predecessor) = &manifest.predecessor {
             self.job.note_once(format!(
                 "this cluster may lack data of backup {predecessor}, because it began empty or \
-                 has accepted a loss; `backup prune` keeps that backup, and `restore` needs --backup"
+                 has accepted a loss; `backup prune` keeps that backup, and `restore` needs --backup, \
+                 until you restore it without --table or remove it with `backup prune --remove`"
             ));
         }
         // Readers ignore it now, and a prune deletes it.

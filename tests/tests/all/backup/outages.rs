@@ -84,3 +84,26 @@ async fn an_empty_replacement_is_told_from_a_cluster_that_crashed() -> Result<()
     assert!(create()?["predecessor"].is_null());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_that_is_created_again_on_a_new_disk_is_a_replacement() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let cluster =
+        Cluster::start(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/two-sites.toml")).await?;
+    let location = Location::directory(&folder.path().join("backups"));
+    let create = format!("backup create --address {}", cluster.nodes()?[0].grpc);
+    let define = || {
+        cli(&cluster, "keyspace create only --replication eu=1")?;
+        cli(&cluster, "table create only.t")
+    };
+    define()?;
+    let good = location.run(&create)?;
+
+    cli(&cluster, "dev kill eu-1")?;
+    std::fs::remove_dir_all(cluster.folder().join("eu-1/data"))?;
+    cli(&cluster, "dev start eu-1")?;
+    eventually("it is dropped", async || cli(&cluster, "keyspace drop only --yes").is_ok()).await?;
+    define()?;
+    assert_eq!(location.run(&create)?["predecessor"], good["id"]);
+    Ok(())
+}

@@ -75,6 +75,8 @@ impl TableActivity {
             }
         }
         response.residencies = crate::cluster::residencies(&self.store.catalog());
+        // In a peer's answer, the founder would pass for a disk of each of its keyspaces.
+        let founder = founder.filter(|_| !request.local);
         response.incarnations = answered.values().flatten().cloned().chain(founder).collect();
         let silent = peers.into_iter().filter(|node| !answered.contains_key(node));
         (response.silent, response.refusing) =
