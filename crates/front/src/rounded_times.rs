@@ -1,6 +1,6 @@
 //! Keeps a put from replacing the item of another time in the same millisecond.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use meridian_service::RequestError;
 use meridian_wire::v1::{self, item_write::Action};
@@ -19,35 +19,45 @@ pub(crate) struct Placed<'a> {
 pub(crate) fn guard<'a>(
     writes: impl Iterator<Item = Placed<'a>>,
 ) -> Result<Vec<u32>, RequestError> {
-    let (mut guarded, mut items) = (Vec::new(), BTreeSet::new());
-    for Placed { position, partition, write } in writes.filter(|it| is_guarded(it.write)) {
+    let puts = Vec::from_iter(writes.filter(|it| matches!(it.write.action, Some(Action::Put(_)))));
+    let (mut guarded, mut items) = (Vec::new(), BTreeMap::new());
+    if puts.iter().all(|it| !it.write.rounded_time) {
+        return Ok(guarded);
+    }
+    for Placed { position, partition, write } in puts {
         // Conditions see the items as they were before the request.
-        if !items.insert((partition, write.sort_key.clone())) {
-            return Err(collision(position));
+        let earlier = items.insert((partition, write.sort_key.clone()), write.rounded_time);
+        if earlier.is_some_and(|was_rounded| was_rounded || write.rounded_time) {
+            return Err(collision(position, "an earlier write"));
         }
-        write.set_condition(v1::Condition::Absent);
-        guarded.push(position);
+        if is_guarded(write) {
+            write.set_condition(v1::Condition::Absent);
+            guarded.push(position);
+        }
     }
     Ok(guarded)
 }
 
 /// Turns the failure of a condition that the client did not ask for into an error.
 pub(crate) fn check(guarded: &[u32], failed: &[u32]) -> Result<(), RequestError> {
-    failed.iter().find(|it| guarded.contains(it)).map_or(Ok(()), |it| Err(collision(*it)))
+    failed
+        .iter()
+        .find(|it| guarded.contains(it))
+        .map_or(Ok(()), |it| Err(collision(*it, "an existing item")))
 }
 
 fn is_guarded(write: &v1::ItemWrite) -> bool {
     write.rounded_time
-        && matches!(write.action, Some(Action::Put(_)))
         && write.context.is_none()
         && write.if_version.is_none()
         && write.condition == i32::from(v1::Condition::None)
 }
 
-fn collision(position: u32) -> RequestError {
+fn collision(position: u32, other: &str) -> RequestError {
     let why = format!(
-        "sort keys hold whole milliseconds, and the time in write {position} rounds to the key of \
-         another item; add a unique part to the key, or round the time yourself to replace that item"
+        "sort keys hold whole milliseconds, so write {} has the key of {other}; add a unique part to \
+         the key, or round the time yourself to replace that item",
+        position + 1
     );
     invalid("sort_key", why)
 }

@@ -1,7 +1,7 @@
 //! Commands that span hash slots.
 
 use anyhow::Result;
-use meridian_tests::{Cluster, eventually};
+use meridian_tests::Cluster;
 
 use crate::client::Client;
 use crate::client::Value::{Bulk, Integer};
@@ -67,11 +67,7 @@ async fn dbsize_is_exact_for_keys_that_crowd_a_few_slots() -> Result<()> {
         assert!(client.tell(&format!("MSET {}", Vec::from_iter(pairs).join(" "))).is_ok());
     }
     // A page can time out on a busy machine. The first count must be right.
-    let mut count = None;
-    eventually("the keys are counted", async || {
-        matches!(count.insert(client.tell("DBSIZE")), Integer(_))
-    })
-    .await?;
+    let count = (0..5).map(|_| client.tell("DBSIZE")).find(|it| matches!(it, Integer(_)));
     assert_eq!(count, Some(Integer(12_000)));
     Ok(())
 }
