@@ -32,11 +32,19 @@ def read(site: str, customer: str) -> tuple[dict[str, int], str]:
 
 
 def add(site: str, customer: str, item: str) -> None:
-    cart, context = read(site, customer)
-    cart[item] = 1
-    headers = {"Meridian-Context": context} if context else {}
-    request = Request(url(site, customer), json.dumps(cart).encode(), headers, method="PUT")
-    urlopen(request, timeout=10).close()
+    while True:
+        cart, context = read(site, customer)
+        cart[item] = 1
+        headers = {"Meridian-Context": context} if context else {}
+        request = Request(url(site, customer), json.dumps(cart).encode(), headers, method="PUT")
+        try:
+            urlopen(request, timeout=10).close()
+        except HTTPError as error:
+            # A table without siblings refuses the put if the cart has changed since the read.
+            if error.code != 412:
+                raise
+        else:
+            return
 
 
 def serve(site: str) -> None:

@@ -36,7 +36,7 @@ fn the_shop_loses_updates_on_an_lww_table_and_the_report_shows_why() -> Result<(
         "<td>discarded</td>",
         "us-1 &lt;-&gt; eu-1 cut",
         "of 72 updates were lost",
-        "<td>REST PUT /v1/kv</td><td>72</td>",
+        "<td>REST PUT /v1/kv</td>",
         " -- python3 examples/shop/shop.py run",
     ] {
         assert!(report.contains(part), "{part}: {text}");

@@ -18,6 +18,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("commands-mixed", include_str!("../../scenarios/commands-mixed.toml")),
     ("commands-quorum", include_str!("../../scenarios/commands-quorum.toml")),
     ("commands-serial", include_str!("../../scenarios/commands-serial.toml")),
+    ("commands-skew", include_str!("../../scenarios/commands-skew.toml")),
     ("commands-topology", include_str!("../../scenarios/commands-topology.toml")),
     ("crash-always", include_str!("../../scenarios/crash-always.toml")),
     ("crash-loop", include_str!("../../scenarios/crash-loop.toml")),

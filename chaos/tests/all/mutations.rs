@@ -131,6 +131,9 @@ caught! {
     aimed fences {
         IgnoreRetryFence by Visibility within 10, first 1;
     }
+    aimed key_fences {
+        IgnoreKeyFences by Order within 10, first 1;
+    }
     aimed folds {
         FoldForgets by Sessions within 10, first 2;
     }
@@ -241,11 +244,17 @@ caught! {
         ShowSiblings by Merges within 5, first 1;
         SkipKnownMember by Members within 50, first 8;
     }
+    aimed unclean {
+        ServeAfterUnclean by Regular within 10, first 1;
+    }
     aimed votes {
         SledOnly by Registers within 15, first 6;
     }
     shipped commands_quorum {
         LeadWithoutCatchUp by Visibility within 5, first 1;
+    }
+    shipped commands_skew {
+        IgnoreLaterValues by Order within 10, first 1;
     }
     shipped hot_merged_key {
         FoldAcrossDeadlines by Regular within 5, first 1;
@@ -268,9 +277,6 @@ caught! {
     }
     shipped read_after_crash {
         ServeAfterUnclean by Local within 10, first 3;
-    }
-    shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 160, first 131;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 3;

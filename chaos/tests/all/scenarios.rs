@@ -112,6 +112,7 @@ judged! {
     commands_mixed;
     commands_quorum;
     commands_serial;
+    commands_skew exercises [Order];
     commands_topology;
     crash_always seeds [1, 2] exercises [Acknowledged, Counters, Hints, Answers, Liveness];
     crash_loop;

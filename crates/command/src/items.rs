@@ -5,8 +5,8 @@
 //! so these types can hold every request.
 
 use bytes::Bytes;
-use meridian_crdt::Context;
 use meridian_crdt::typed::items::{MAX_SORT_KEY_BYTES, SortRange};
+use meridian_crdt::{Context, ContextToken};
 use meridian_service::items::{ItemAction, ItemRead, ItemWrite};
 use meridian_service::{Condition, Expiry, RequestError};
 use meridian_types::{Limits, Millis};
@@ -253,6 +253,9 @@ impl Write {
         let if_version = if_version.as_ref().map(|text| u64::from_str_radix(text, 16)).transpose();
         let if_version =
             if_version.map_err(|_invalid| invalid("if_version", "not the version of an item"))?;
+        // Only the context of an LWW item has a version.
+        let seen = context.as_deref().and_then(ContextToken::split_version);
+        let if_version = if_version.or(seen.map(|(version, _)| version));
         let context = context.as_ref().map(|token| open(sort_key, token)).transpose()?;
         Ok(ItemWrite { sort_key: sort_key.clone(), action, context, condition, if_version })
     }

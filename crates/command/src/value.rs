@@ -149,6 +149,13 @@ impl ValueCommand {
         if let Action::Put { value, .. } = &self.action { Some(value) } else { None }
     }
 
+    /// Whether it is a put that depends on nothing that the key has held.
+    #[must_use]
+    pub const fn is_blind_put(&self) -> bool {
+        let is_conditional = self.condition.is_some() || self.context.is_some();
+        self.value().is_some() && !is_conditional && !self.action.reads_expiry()
+    }
+
     /// The size of the key, the value and the context.
     #[must_use]
     pub fn bytes(&self) -> usize {

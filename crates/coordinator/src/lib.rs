@@ -4,7 +4,7 @@
 //! | Module | Decides |
 //! |---|---|
 //! | [`plan`], [`tally`] | Which replicas a level needs, and whether their answers meet it |
-//! | [`offer`], [`leadership`], [`batch`], [`stage`] | The place of a write: by witnesses, votes or the batchlog |
+//! | [`offer`], [`key_fence`], [`leadership`], [`batch`], [`stage`] | The place of a write: by witnesses, votes or the batchlog |
 //! | [`dedup`] | Whether a write is new, repeated or unknown, for every ordering |
 //! | [`replicate`] | Who gets a copy or a hint of an ordered write, and when its client is answered |
 //! | [`get`], [`page`], [`snapshot`] | Which replicas a read asks, and which it repairs |
@@ -65,6 +65,7 @@ pub mod dedup;
 mod failure;
 pub mod get;
 mod joint;
+pub mod key_fence;
 mod lead;
 pub mod leadership;
 pub mod majority;

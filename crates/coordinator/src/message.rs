@@ -384,4 +384,7 @@ pub enum Refusal {
     /// The replica has promised this term. Nothing was changed.
     #[error("another replica has taken over the vnode")]
     LaterTerm(Term),
+    /// The witness does not store an offer with this timestamp, now or later.
+    #[error("another write of the key has a later timestamp")]
+    Outranked(crate::key_fence::Obstacle),
 }

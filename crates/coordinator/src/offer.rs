@@ -15,6 +15,7 @@ use meridian_types::{Epoch, Hlc, Mutation, NodeId, RowKey, WriteId, broken};
 use smallvec::SmallVec;
 
 use crate::dedup::{Holders, Lookup, Report};
+use crate::key_fence::OrderCheck;
 
 /// The incarnations that may accept an offer.
 pub type Witnesses = SmallVec<Actor, 2>;
@@ -30,6 +31,8 @@ pub struct WriteAttempt {
     pub sent: Hlc,
     /// Only these incarnations may accept the offer, so a fence need not outlive its incarnation.
     pub witnesses: Witnesses,
+    /// What they must check first. The minter chooses it.
+    pub check: OrderCheck,
 }
 
 /// Asks a witness to refuse an attempt, and whether it has the write already.
@@ -114,7 +117,8 @@ mod tests {
 
     fn attempt(minter: u32, sent: u64) -> WriteAttempt {
         let witnesses = Witnesses::inline([actor(0), actor(1)]);
-        WriteAttempt { coordinator: NodeId(9), minter: NodeId(minter), sent: Hlc(sent), witnesses }
+        let (minter, check) = (NodeId(minter), OrderCheck::None);
+        WriteAttempt { coordinator: NodeId(9), minter, sent: Hlc(sent), witnesses, check }
     }
 
     /// Runs six events, given as digits: a witness gets the offer, answers a withdrawal, or

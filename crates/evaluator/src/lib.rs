@@ -23,6 +23,7 @@ mod budget;
 mod cardinality;
 mod change;
 mod check;
+pub mod context;
 #[doc(hidden)]
 pub mod edit;
 mod expiry;

@@ -51,10 +51,16 @@ struct RowWriter<'a, S> {
 }
 
 impl<S: Snapshot> RowWriter<'_, S> {
-    fn put(&mut self, ValueCommand { key, action, condition, .. }: &ValueCommand) -> Written<S> {
+    fn put(
+        &mut self,
+        ValueCommand { key, action, condition, context, .. }: &ValueCommand,
+    ) -> Written<S> {
         let Action::Put { value, expiry } = action else { return None };
         let deadline = new_deadline(*expiry, self.settings.default_expiry);
-        if condition.is_some() || deadline.flatten().is_some_and(|at| at <= self.settings.now) {
+        if condition.is_some()
+            || context.is_some()
+            || deadline.flatten().is_some_and(|at| at <= self.settings.now)
+        {
             return None;
         }
         let (set, subkey) = (Operation::Set(value.clone()), single_row(None, Kind::Value));

@@ -17,6 +17,7 @@ use crate::bounded::Bounded;
 use crate::budget::MAX_REPLY_BYTES;
 use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
+use crate::context;
 use crate::overlay::{Overlay, Write};
 use crate::stream::Stream;
 use crate::{Snapshot, Stop, items, list, new_deadline};
@@ -189,14 +190,15 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         let check = if command.writes() { Self::check_write } else { Self::check_table };
         check(self, command.table())?;
         match command {
-            KeyCommand::Value(ValueCommand { key, action, condition, .. }) => match action {
-                Action::Get => self.get(key).map(Outcome::Got),
-                Action::Put { value, expiry } => {
-                    self.put(key, Some((value, *expiry)), *condition).map(Outcome::Put)
-                }
-                Action::Delete { .. } => self.put(key, None, *condition).map(Outcome::Put),
-                Action::Touch(expiry) => self.touch(key, *expiry).map(Outcome::Touched),
-            },
+            KeyCommand::Value(ValueCommand { key, action, condition, context, .. }) => {
+                let value = match action {
+                    Action::Get => return self.get(key).map(Outcome::Got),
+                    Action::Touch(expiry) => return self.touch(key, *expiry).map(Outcome::Touched),
+                    Action::Put { value, expiry } => Some((value, *expiry)),
+                    Action::Delete { .. } => None,
+                };
+                self.put(key, value, *condition, context.as_ref()).map(Outcome::Put)
+            }
             KeyCommand::Change(change) => self.change(change).map(Outcome::Changed),
             KeyCommand::Read(read) => self.read(read).map(Outcome::Key),
             KeyCommand::Gets(gets) => self.multi_get(&gets.keys).map(Outcome::MultiGot),
@@ -205,7 +207,7 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
                 check_count(batch.items.len(), limits).map_err(Stop::Failed)?;
                 let results = batch.items.iter().map(|item| {
                     let value = item.value.as_ref().map(|value| (value, item.expiry));
-                    per_key(self.put(&item.key, value, None))
+                    per_key(self.put(&item.key, value, None, item.context.as_ref()))
                 });
                 Ok(Outcome::Batch(BatchOutcome { results: results.collect::<Result<_, _>>()? }))
             }
@@ -305,7 +307,20 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         key: &Bytes,
         value: Option<(&Bytes, Expiry)>,
         condition: WriteCondition,
+        context: Option<&Bytes>,
     ) -> Result<PutOutcome, Stop> {
+        if let Some(required) = context::required(context) {
+            let (is_admitted, exists) = match self.get(key) {
+                Ok(GetOutcome { values, .. }) => {
+                    (context::admits(required, &values, value.is_none()), !values.is_empty())
+                }
+                Err(Stop::Failed(RequestError::Mistyped(_))) => (false, true),
+                Err(stop) => return Err(stop),
+            };
+            if !is_admitted {
+                return Ok(PutOutcome { existed: Some(exists), ..PutOutcome::default() });
+            }
+        }
         let set = |value: &Bytes| Step::new(Operation::Set(value.clone()));
         let expire = |at| Step::new(Operation::Expire(at));
         let default = self.overlay.settings.default_expiry;

@@ -14,6 +14,9 @@ pub enum StoreError {
     /// The table is not in this node's catalog. Nothing was changed; the catalog may be on its way.
     #[error("table {0} is unknown to this node")]
     UnknownTable(TableId),
+    /// The HLC has passed [`crate::LocalWrite::not_after`]. Nothing was changed.
+    #[error("the write would get too late a timestamp")]
+    StampTooLate,
     /// The keyspace is not in this node's catalog. Nothing was changed.
     #[error("keyspace {0} is unknown to this node")]
     UnknownKeyspace(KeyspaceId),

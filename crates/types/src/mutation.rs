@@ -177,6 +177,10 @@ pub enum Mutation {
     IgnorePledges,
     /// All attempts of a client's write at QUORUM run in the datacenter that a majority has chosen.
     IgnoreHomes,
+    /// No blind put is stored below the fence of a command that has read its key.
+    IgnoreKeyFences,
+    /// A witness refuses a blind put that is older than its value of the key.
+    IgnoreLaterValues,
     /// An offer is void only once its witnesses have withdrawn it.
     VoidUnansweredOffer,
     /// A peer's replica states do not replace those that it read later.

@@ -303,14 +303,14 @@ async fn an_update_that_both_sides_granted_is_reported_and_fails_only_by_its_nam
 async fn a_delete_that_an_unseen_write_outlives_is_found() {
     let mut run = Run::partitioned("").await;
     for (dc, command) in [("US", "SET session 7"), ("EU", "DEL session")] {
-        for table in ["0", "app.homes", "app.most"] {
+        for table in ["0", "app.most"] {
             run.redis(dc, &format!("SELECT {table}\n{command}"));
         }
     }
     assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
-    let found = ["redis.db0", "app.homes", "app.most"]
+    let found = ["redis.db0", "app.most"]
         .map(|it| format!("undone deletes in 1 key of table {it}\n  key session: the delete"));
-    let parts = [&found[0], &found[1], &found[2], "survived   us", "undone     eu", "EACH_QUORUM"];
+    let parts = [&found[0], &found[1], "survived   us", "undone     eu", "EACH_QUORUM"];
     run.assert_verdict("no findings", 1, &parts);
     run.assert_verdict("no discarded writes", 0, &[]);
 }

@@ -92,6 +92,26 @@ fn entity_tags_guard_writes(key: &Key, other_node: &Key) {
     key.expect("DELETE", "If-Match: *", "", 412);
 }
 
+fn a_context_is_a_condition(key: &Key) -> Result<()> {
+    let context_of = |method: &str, context: &str, body: &str, status: u16| -> Result<String> {
+        let (actual, head, _) =
+            http(&key.address, &format!("{method} {}\r\n{context}", key.path), body)?;
+        assert_eq!(actual, status, "{method} {} {body}", key.path);
+        let header = head.lines().find(|it| it.starts_with("meridian-context: "));
+        Ok(header.context("a context")?.to_owned())
+    };
+    let absent = context_of("GET", "", "", 404)?;
+    let milk = context_of("PUT", &absent, "milk", 204)?;
+    let tea = context_of("PUT", &milk, "tea", 204)?;
+    for old in [&absent, &milk] {
+        key.expect("PUT", old, "jam", 412);
+        key.expect("DELETE", old, "", 412);
+    }
+    key.expect("DELETE", &tea, "", 204);
+    key.expect("PUT", &tea, "undone", 412);
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn entity_tags_guard_puts_and_deletes_under_every_policy() -> Result<()> {
     let (_cluster, nodes) = cluster().await?;
@@ -99,6 +119,12 @@ async fn entity_tags_guard_puts_and_deletes_under_every_policy() -> Result<()> {
         for level in LEVELS {
             let [key, other] = [0, 1].map(|at| Key::new(&nodes[at], table, level, level));
             entity_tags_guard_writes(&key, &other);
+        }
+    }
+    for table in ["db0", "lww"] {
+        for level in ["ONE", "LOCAL_QUORUM"] {
+            let name = format!("context-{level}");
+            a_context_is_a_condition(&Key::new(&nodes[0], table, &name, level))?;
         }
     }
 
@@ -163,12 +189,31 @@ fn race_on_key(nodes: &[Node], table: &str, round: u32) -> bool {
         })
 }
 
+/// A plain write makes the condition false, so it either follows the conditional put or stops it.
+fn race_with_plain_write(nodes: &[Node], table: &str, method: &str, round: u32) -> Result<()> {
+    let name = format!("{method}-{round}");
+    let [conditional, plain] = [0, 1].map(|at| Key::new(&nodes[at], table, &name, "LOCAL_QUORUM"));
+    let condition = format!("If-Match: {}", conditional.expect("PUT", "", "first", 204));
+    let (status, ..) = std::thread::scope(|scope| {
+        scope.spawn(|| conditional.ask("PUT", &condition, "conditional"));
+        // Reads shift the plain write against the steps of the other.
+        (0..round % 3).try_for_each(|_| plain.ask("GET", "", "").map(drop))?;
+        plain.ask(method, "", if method == "PUT" { "plain" } else { "" })
+    })?;
+    let (.., value) = plain.ask("GET", "", "")?;
+    assert!(status != 204 || value != "conditional", "{table}: a {method} was undone");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_concurrent_conditional_writes_wins() -> Result<()> {
     let (_cluster, nodes) = cluster().await?;
     for table in ["db0", "lww", "siblings"] {
         let decided = (0..10).filter(|round| race_on_key(&nodes, table, *round)).count();
         assert!(decided >= 7, "{table}: only {decided} of 10 rounds had no unknown outcome");
+    }
+    for (table, method) in [("lww", "PUT"), ("lww", "DELETE"), ("siblings", "DELETE")] {
+        (0..100).try_for_each(|round| race_with_plain_write(&nodes, table, method, round))?;
     }
     Ok(())
 }

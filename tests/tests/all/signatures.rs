@@ -3,7 +3,7 @@
 use crate::house::{rooms, sources};
 
 /// Lower it when you replace a tuple. It never rises.
-const FUNCTIONS_WITH_TUPLES: usize = 580;
+const FUNCTIONS_WITH_TUPLES: usize = 579;
 
 /// Splits the text after an opening bracket at its own commas, up to the bracket that closes it.
 fn items(text: &str) -> (Vec<&str>, &str) {

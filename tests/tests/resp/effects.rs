@@ -39,10 +39,10 @@ async fn a_write_that_follows_a_read_replaces_the_siblings() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_truncate_aborts_a_watch_and_a_stale_context_protects_only_siblings() -> Result<()> {
+async fn a_truncate_aborts_a_watch_and_a_stale_context_deletes_no_newer_value() -> Result<()> {
     let cluster = Cluster::start("one-node").await?;
     let mut client = Client::connect(&cluster.nodes()?[0].resp);
-    for (policy, survivors) in [("typed", "0"), ("lww", "0"), ("siblings", "1")] {
+    for policy in ["typed", "lww", "siblings"] {
         cluster.meridian(&["table", "create", &format!("redis.{policy}"), "--policy", policy])?;
         assert!(client.tell(&format!("SELECT redis.{policy}")).is_ok());
         for level in ["SERIAL", "LOCAL_SERIAL", "QUORUM"] {
@@ -55,7 +55,7 @@ async fn a_truncate_aborts_a_watch_and_a_stale_context_protects_only_siblings() 
         }
         let context = words(&client.tell("MERIDIAN.SET k 1"));
         let replies = client.pipeline(&format!("SET k 2;MERIDIAN.DEL k CTX {context};EXISTS k"));
-        assert_eq!(words(&replies[2]), survivors, "{policy}: {replies:?}");
+        assert_eq!(words(&replies[2]), "1", "{policy}: {replies:?}");
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 //! Only reads may lag behind a transaction across slots; see [`earliest`].
 //! The search is Wing and Gong's, with Lowe's cache of visited configurations.
 //!
-//! It applies to objects whose writes all reach a local majority in one datacenter and are
-//! evaluated by a leading replica. Excused: objects with too many unknown outcomes to search.
+//! It applies to objects whose writes all reach a local majority in one datacenter.
+//! Excused: objects with too many unknown outcomes to search.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,14 +29,19 @@ pub(super) fn check<'a>(
         report.coverage.count(Treatment::Exempt, acknowledged(calls));
         return Ok(());
     };
-    let is_ordered = |command: &Command| match command.op {
+    let is_ordered = |call: &Call, command: &Command| match command.op {
         Op::AssignUntil(..) | Op::Expire(_) | Op::Update(_) | Op::CompareAndSet(..) => false,
-        // A plain put bypasses the leading replica.
-        Op::Assign(..) => table.policy == ConflictPolicy::Typed,
+        // A put that adds a sibling has no order, nor have those of a plain atomic batch.
+        Op::Assign(..) => match table.policy {
+            ConflictPolicy::Lww => call.commands.len() == 1,
+            policy => policy == ConflictPolicy::Typed,
+        },
         _ => true,
     };
     let treatment = |call: &Call| {
-        let applies = call.dc == home && !call.is_serial() && call.commands.iter().all(is_ordered);
+        let applies = call.dc == home
+            && !call.is_serial()
+            && call.commands.iter().all(|it| is_ordered(call, it));
         if call.is_final || applies && table.overlaps(call, ConsistencyLevel::LocalQuorum, home) {
             Treatment::Judged
         } else if applies && !table.is_durable(call) {

@@ -174,7 +174,10 @@ fn the_reads_of_a_session_are_monotonic() {
 
 #[test]
 fn the_later_write_of_a_session_wins_despite_clock_skew() {
-    let twice = |script: Script| script.then(Op::Assign(0, A), Done).then(Op::Assign(0, B), Done);
+    let first = |script: Script| script.then(Op::Assign(0, A), Done);
+    let at_home = first(script(ConflictPolicy::Lww)).then(Op::Assign(0, B), Done);
+    assert_eq!(at_home.ends_with(&[A]).violated(), [InvariantName::Order]);
+    let twice = |script| first(script).at(US, L::LocalQuorum).then(Op::Assign(0, B), Done);
     twice(script(ConflictPolicy::Lww)).ends_with(&[A]).passes();
     let in_session = twice(script(ConflictPolicy::Lww).in_session(1));
     in_session.ends_with(&[B]).passes();
@@ -183,7 +186,8 @@ fn the_later_write_of_a_session_wins_despite_clock_skew() {
 
 #[test]
 fn a_write_of_a_session_follows_its_reads_despite_clock_skew() {
-    let other = script(ConflictPolicy::Lww).then(Op::Assign(0, A), Done).in_session(1);
+    let other = script(ConflictPolicy::Lww).then(Op::Assign(0, A), Done);
+    let other = other.at(US, L::LocalQuorum).in_session(1);
     other.then(Op::Assign(0, B), Done).ends_with(&[A]).passes();
     let informed = other.gets(&[A]).then(Op::Assign(0, B), Done);
     informed.ends_with(&[B]).passes();

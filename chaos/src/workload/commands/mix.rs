@@ -26,6 +26,11 @@ pub(super) struct Choice {
 }
 
 impl Choice {
+    /// Whether the order of an object is checked, and a plain put would have no place in it.
+    fn needs_conditions(self) -> bool {
+        self.is_local && self.policy != ConflictPolicy::Lww
+    }
+
     pub(super) fn draw(self, kind: OpKind, draw: &mut Draw) -> Vec<Command> {
         let (value, by) = (Op::value(self.nth), Op::increment(self.nth));
         let element = draw.pick(&ELEMENTS).copied().unwrap_or_default();
@@ -95,7 +100,7 @@ impl Choice {
                 let (add, swap, delete) = (Op::Add(0, by), Op::Swap(value), Op::Delete);
                 string(any(&[add, add, add, add, set, swap, set_nx, set_nx, delete, delete]))
             }
-            _ if self.is_local => string(any(&[set_nx, set_nx, Op::Delete])),
+            _ if self.needs_conditions() => string(any(&[set_nx, set_nx, Op::Delete])),
             _ => string(any(&[set, set_nx, Op::Delete])),
         }
     }

@@ -47,6 +47,8 @@ pub struct Probe {
     pub trial: Option<(TableId, Arc<Transaction>)>,
     /// The [home](crate::dedup::HomeVotes) that the sender proposes for the command.
     pub home: Option<DcId>,
+    /// The [fence](crate::key_fence) that the replica raises first, on the key of the trial.
+    pub fence: Option<meridian_types::Hlc>,
 }
 
 impl Probe {
@@ -66,6 +68,7 @@ impl Probe {
             command: None,
             needs: None,
             trial: None,
+            fence: None,
             home: None,
         }
     }

@@ -407,6 +407,14 @@ impl PutMachine {
         }
     }
 
+    /// The copy that this node has sent to a replica, if that has neither stored nor refused it.
+    #[must_use]
+    pub fn copy_sent_to(&self, node: NodeId) -> Option<WriteDelta> {
+        let is_open = |it: &Copy| !matches!(it.sent, Sent::No) && !it.acked && !it.failed;
+        let at = self.copies.iter().position(|it| it.node == node && is_open(it))?;
+        self.copy_of_delta(at, Vec::new(), false)
+    }
+
     fn send(&mut self, at: usize, sent: Sent, forward_to: Vec<NodeId>, out: &mut PutActions) {
         let Some(write) = self.copy_of_delta(at, forward_to, false) else { return };
         let Copy { node, acked, failed, .. } = self.copies[at];

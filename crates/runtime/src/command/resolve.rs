@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::{Action, ValueCommand};
 use meridian_crdt::{Context, ContextToken, Row, TokenKey, TokenScope};
-use meridian_evaluator::{new_deadline, sibling_values};
+use meridian_evaluator::{context, new_deadline, sibling_values};
 use meridian_service::{ReadValue, RequestError};
 use meridian_store::WriteContext;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Hlc, ReadClass};
 
 use crate::cluster::TableRef;
 use crate::env::Env;
@@ -19,6 +19,8 @@ use crate::replica::Edit;
 pub(crate) struct RowEdit {
     pub(crate) edit: Edit,
     pub(crate) context: WriteContext,
+    /// The fence under which the key was read.
+    pub(crate) not_after: Option<Hlc>,
 }
 
 /// Applies default TTLs, and seals and opens causal contexts.
@@ -49,20 +51,45 @@ impl Resolver {
         ContextToken::seal_packed(&self.token_key, scope, context).into_bytes().into()
     }
 
+    /// Seals a context for a client. On a table without siblings it also names the `values` that the
+    /// client has read or written.
+    pub(crate) fn seal_with_values(
+        &self,
+        table: &TableRef,
+        key: &[u8],
+        seen: &Context,
+        values: &[ReadValue],
+    ) -> Bytes {
+        let scope = TokenScope { table: table.def.id, key };
+        let mut token = ContextToken::seal_packed(&self.token_key, scope, seen);
+        if table.def.options.policy != ConflictPolicy::Siblings {
+            token = token.with_version(context::version(values));
+        }
+        token.into_bytes().into()
+    }
+
     /// The sealed context for a command's reply, if the command asks for one.
     pub(crate) fn reply_context(
         &self,
         table: &TableRef,
         command: &ValueCommand,
         seen: &Context,
+        values: &[ReadValue],
     ) -> Option<Bytes> {
-        command.with_context.then(|| self.seal(table, &command.key, seen))
+        command.with_context.then(|| self.seal_with_values(table, &command.key, seen, values))
     }
 
-    /// A context for clients that always send one back. A write to a typed table merges with what
-    /// it has not seen, so the context can be empty.
-    pub(crate) fn nothing_seen(&self, table: &TableRef, key: &[u8]) -> Bytes {
-        self.seal(table, key, &Context::default())
+    /// As [`Self::reply_context`], for a put or delete that got this timestamp.
+    pub(crate) fn written_context(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+        seen: &Context,
+        stamp: Hlc,
+    ) -> Option<Bytes> {
+        let value = command.value().filter(|_| command.with_context).cloned();
+        let written = value.map(|value| ReadValue { value, stamp, expires: None });
+        self.reply_context(table, command, seen, written.as_slice())
     }
 
     /// Authenticates the context of a command.
@@ -102,7 +129,7 @@ impl Resolver {
             None if has_siblings && command.value().is_none() => WriteContext::WhatIsHere,
             None => WriteContext::None,
         };
-        Ok(self.edit(table, &command.action).map(|edit| RowEdit { edit, context }))
+        Ok(self.edit(table, &command.action).map(|edit| RowEdit { edit, context, not_after: None }))
     }
 }
 
@@ -117,4 +144,10 @@ pub(crate) fn confirmed_context(
     let is_unconfirmed = ReadClass::of(level) == ReadClass::One
         && table.def.options.policy == ConflictPolicy::Siblings;
     is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen)
+}
+
+/// The version that a write's key must still have, on a table without siblings.
+pub(crate) fn required_version(table: &TableRef, command: &ValueCommand) -> Option<u64> {
+    let has_siblings = table.def.options.policy == ConflictPolicy::Siblings;
+    context::required(command.context.as_ref()).filter(|_| !has_siblings)
 }

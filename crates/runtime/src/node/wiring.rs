@@ -39,7 +39,7 @@ use crate::repair::{
     Neighbours, PendingFloor, RebuildState, Rebuilder, ReceiptExpiry, RepairServer, Reporter,
     TombstoneGc, Verifier,
 };
-use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
+use crate::replica::{Evaluator, Fences, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
     AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher,
@@ -190,7 +190,8 @@ impl Subsystems {
         let evaluator = build!(Evaluator: env store replica);
         let votes = Votes::open(env.clone(), store.clone(), cluster.clone(), replica.clone())?;
         let votes = Arc::new(votes);
-        let witness = build!(Witness: env store replica; is_first_start);
+        let fences = build!(Fences: env; is_first_start);
+        let witness = build!(Witness: env store replica fences; is_first_start);
         let replica_server = build!(ReplicaServer { env store cluster rpc load replica witness });
 
         let pause = build!(HandoffPause: store);
@@ -242,12 +243,12 @@ impl Subsystems {
         let prober = build!(Prober { env store cluster rpc replica votes catch_up layout_chain
             read_coordinator });
         let follower = build!(Follower { env store cluster rpc load replica evaluator replica_server
-            catch_up votes });
+            catch_up votes fences });
         let sequencer = build!(Sequencer { env store cluster rpc replica evaluator votes
             writes = write_coordinator; queues });
         let leadership = build!(Leadership { env cluster load rpc replica evaluator write_coordinator
-            votes prober sequencer });
-        let offers = build!(Offers { env store cluster rpc load replica witness layout_chain
+            votes fences prober sequencer });
+        let offers = build!(Offers { env store cluster rpc load replica witness fences layout_chain
             writes = write_coordinator });
         let receipts = build!(Receipts { env store cluster rpc replica votes });
         let homes = build!(Homes { env cluster rpc receipts });
@@ -303,7 +304,7 @@ impl Subsystems {
             put_contexts });
         let drain = build!(Drain { env; running busy_until });
         let direct = build!(DirectWrites { env store cluster load replica catch_up write_coordinator
-                offers leaders rows });
+                offers fences leaders rows });
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
         let partial = build!(PartialContexts { env store replica resolver read_coordinator });

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
+use meridian_crdt::Context;
 use meridian_service::{ReadValue, RequestError};
 use meridian_types::ConsistencyLevel;
 
@@ -37,7 +38,7 @@ impl Reads {
         let (key, level) = (&get.key, get.level);
         if table.is_typed() {
             let values = pin_with(|| self.stored(budget, (table, key), level, session)).await?;
-            let context = get.with_context.then(|| self.resolver.nothing_seen(table, key));
+            let context = self.resolver.reply_context(table, get, &Context::default(), &values);
             return Ok(ValueReply::read(values, context));
         }
         let how = (level, get.with_context);
@@ -64,7 +65,8 @@ impl Reads {
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let seen = done.reader.filter(|_| get.with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
-        Ok(ValueReply::read(values, seen.map(|seen| self.resolver.seal(table, key, &seen))))
+        let context = seen.and_then(|seen| self.resolver.reply_context(table, get, &seen, &values));
+        Ok(ValueReply::read(values, context))
     }
 
     /// Reads a key only for the effect on a session and on the replicas that answer.

@@ -12,6 +12,7 @@ mod evaluate;
 mod fence;
 mod index;
 mod index_upkeep;
+mod key_fences;
 mod lattices;
 mod long_items;
 mod outlines;
@@ -48,6 +49,7 @@ pub(crate) use evaluate::{
     wanted_by, wanted_by_read,
 };
 pub(crate) use index_upkeep::QueuedMerge;
+pub(crate) use key_fences::{AwaitedPuts, FENCE_PASSED, Fences, OpenPut};
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
 pub(crate) use meridian_evaluator::siblings::Siblings;
@@ -153,6 +155,9 @@ impl Replica {
         error: &StoreError,
         level: ConsistencyLevel,
     ) -> RequestError {
+        if matches!(error, StoreError::StampTooLate) {
+            return FENCE_PASSED;
+        }
         match (error, self.refusal(error)) {
             (StoreError::Key(refused), _) => RequestError::Key(*refused),
             (StoreError::WrongVnode { .. }, _) => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use meridian_coordinator::dedup::{Holders, Pledge, Report, Verdict, max_age_ms};
+use meridian_coordinator::key_fence::{Obstacle, OrderCheck};
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::message::{Refusal, ReplicaReply, WriteDelta};
 use meridian_coordinator::offer::{Fences, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
@@ -16,7 +17,7 @@ use meridian_types::{Millis, NodeId, ReadClass, RowKey, WriteId};
 use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Place, Replica};
+use super::{Fences as KeyFences, OpenPut, Place, Replica};
 use crate::env::Env;
 
 /// Vnodes share this many locks. More would not stay in the CPU's cache.
@@ -138,6 +139,7 @@ pub(crate) struct Witness {
     env: Arc<Env>,
     store: Store,
     replica: Arc<Replica>,
+    key_fences: Arc<KeyFences>,
     stripes: [Stripe; STRIPES],
     claimed_bytes: AtomicUsize,
     started: Millis,
@@ -148,6 +150,7 @@ impl Witness {
         env: Arc<Env>,
         store: Store,
         replica: Arc<Replica>,
+        key_fences: Arc<KeyFences>,
         is_first_start: bool,
     ) -> Self {
         let started = env.now();
@@ -156,7 +159,15 @@ impl Witness {
             let open = Mutex::new(OpenWrites { lost_at, ..OpenWrites::default() });
             Stripe { open, ..Stripe::default() }
         });
-        Self { env, store, replica, stripes, claimed_bytes: AtomicUsize::new(0), started }
+        Self {
+            env,
+            store,
+            replica,
+            key_fences,
+            stripes,
+            claimed_bytes: AtomicUsize::new(0),
+            started,
+        }
     }
 
     fn try_claim(self: &Arc<Self>, row: &RowKey, id: WriteId) -> Option<WriteClaim> {
@@ -272,11 +283,30 @@ impl Witness {
                 return Admission::Refused(refusal);
             }
         }
+        let open =
+            (attempt.check != OrderCheck::None).then(|| self.key_fences.open(row.table, &row.key));
+        if let Some(obstacle) = open.as_ref().and_then(|it| self.obstacle(write, attempt.check, it))
+        {
+            return Admission::Refused(Refusal::Outranked(obstacle));
+        }
         let fences = self.stripes[stripe_of(row)].fences.read();
         match fences.admit(self.store.actor(), attempt) {
             true => apply(),
             false => Admission::Refused(Refusal::GivenUp),
         }
+    }
+
+    /// What keeps this replica from storing a blind put. The minter relies on a refusal being final,
+    /// so a second copy of an accepted offer has no obstacle.
+    fn obstacle(&self, write: &WriteDelta, check: OrderCheck, open: &OpenPut) -> Option<Obstacle> {
+        let (row, Entry { stamp, dot, .. }) = (&write.row, &write.delta.entry);
+        // No value is later than the HLC, which therefore stands in for a row that is not cached.
+        let unread = |_| Some(self.store.lowest_stamp(self.env.wall())).filter(|it| it >= stamp);
+        let stored = || self.store.stamp_not_below(row, *stamp).unwrap_or_else(unread);
+        let obstacle = check.obstacle(*stamp, &open.put, stored)?;
+        // If the put goes to the leader, it must get a later timestamp than this attempt.
+        drop(self.store.stamp_above(*stamp, self.env.wall()));
+        (!self.store.clock(row.keyspace, row.vnode).contains(*dot)).then_some(obstacle)
     }
 
     /// Whether a minter takes this replica's acceptance for the last denial that it needs. Otherwise

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::Transaction;
-use meridian_crdt::{Context, Dot, Entry, Row, discards};
+use meridian_coordinator::PutDone;
+use meridian_crdt::{Context, Entry, Row, discards};
+use meridian_evaluator::context::admits;
 use meridian_service::{Condition, RequestError, Results, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WantedRow, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
@@ -13,7 +15,9 @@ use super::put_contexts::PutContexts;
 use super::scope::Scope;
 use super::sibling_caps::SiblingCaps;
 use crate::cluster::TableRef;
-use crate::command::{Action, Resolver, RowEdit, ValueCommand, ValueReply, confirmed_context};
+use crate::command::{
+    Action, Resolver, RowEdit, ValueCommand, ValueReply, confirmed_context, required_version,
+};
 use crate::coordinate::read_level;
 use crate::env::{Env, millis};
 use crate::load::Budget;
@@ -48,13 +52,13 @@ impl RowEvaluator {
         &self,
         table: &TableRef,
         command: &ValueCommand,
-        dot: Dot,
+        PutDone { dot, stamp, .. }: PutDone,
         mut seen: Context,
     ) -> Option<Bytes> {
         if command.with_context {
             self.put_contexts.shorten(table, &command.key, dot, &mut seen);
         }
-        self.resolver.reply_context(table, command, &seen)
+        self.resolver.written_context(table, command, &seen, stamp)
     }
 
     /// The command's edit, within the sibling caps of this replica's row; `None` for a get.
@@ -100,7 +104,7 @@ impl RowEvaluator {
         }
     }
 
-    /// Whether a command without a leader must first read its key at its level.
+    /// Whether a write without a condition must first read its key at its level.
     ///
     /// The replica that mints a tombstone may have missed a write. On a siblings table the read
     /// supplies a missing context. On an LWW table it makes the tombstone newer than the value,
@@ -133,25 +137,6 @@ impl RowEvaluator {
         read.await.map(|read| (read.row, read.reader.unwrap_or_default()))
     }
 
-    /// As [`Self::read`], for a write that this replica mints. The read need not have asked it.
-    pub(super) async fn read_for_minting(
-        &self,
-        scope: Scope<'_>,
-        table: &TableRef,
-        command: &ValueCommand,
-    ) -> Result<Found, RequestError> {
-        let (row, mut reader) = self.read(scope, table, command).await?;
-        let name = self.store.row_key(&table.def, command.key.clone());
-        let refused = |error: StoreError| self.replica.request_error(&error, command.level);
-        let own = self.store.read(&name).map_err(refused)?;
-        if table.def.options.policy != ConflictPolicy::Lww {
-            reader.union_with(&own.row.reader_context(&own.clock));
-        } else if row.entries().iter().any(|entry| !own.clock.contains(entry.dot)) {
-            self.store.join(&name, &row, &Context::default()).map_err(refused)?;
-        }
-        Ok((row, reader))
-    }
-
     /// The reply to a command, without what depends on its dot, and its write. A blind write needs
     /// no row. This changes nothing.
     pub(super) fn evaluate(
@@ -161,11 +146,17 @@ impl RowEvaluator {
         found: Option<&Found>,
     ) -> Result<(ValueReply, Option<LocalWrite>), RequestError> {
         let values = found.map(|(row, _)| self.resolver.visible_values(row)).unwrap_or_default();
-        let Some(RowEdit { edit, mut context }) = edit else {
-            let context =
-                found.and_then(|(_, seen)| self.resolver.reply_context(table, command, seen));
+        let Some(RowEdit { edit, mut context, not_after }) = edit else {
+            let context = found
+                .and_then(|(_, seen)| self.resolver.reply_context(table, command, seen, &values));
             return Ok((ValueReply::read(values, context), None));
         };
+        if let Some(required) = required_version(table, command)
+            && !admits(required, &values, command.value().is_none())
+        {
+            let existed = Some(!values.is_empty());
+            return Ok((ValueReply { existed, ..ValueReply::default() }, None));
+        }
         // A concurrent write may arrive before the delta is minted, and must survive.
         if let (WriteContext::WhatIsHere, Some((_, seen))) = (&context, found) {
             context = WriteContext::Seen(seen.clone());
@@ -183,7 +174,8 @@ impl RowEvaluator {
         let update = edit.evaluate(command.condition, (&values, merges), now)?;
         let write = update.and_then(|update| row_write(update, row, context, now));
         let (applied, existed) = (write.is_some(), found.map(|_| !values.is_empty()));
-        let write = write.map(|write| LocalWrite { write_id: command.write_id, ..write });
+        let write =
+            write.map(|write| LocalWrite { write_id: command.write_id, not_after, ..write });
         Ok((ValueReply { applied, existed, ..ValueReply::default() }, write))
     }
 
@@ -244,7 +236,8 @@ impl RowEvaluator {
                 let (entry, mut seen) = (&minted.delta.entry, minted.delta.context.clone());
                 seen.insert(entry.dot);
                 Arc::make_mut(&mut clock).insert(entry.dot);
-                reply.context = self.written_context(table, command, entry.dot, seen);
+                let done = PutDone { dot: entry.dot, stamp: entry.stamp };
+                reply.context = self.written_context(table, command, done, seen);
                 (reply.stamp, outcome.stamp) = (entry.stamp, entry.stamp);
                 (commit, retried) = (minted.commit, minted.retried);
                 // The write is stored, so a failure only leaves the client an outdated version.
@@ -265,7 +258,7 @@ fn keeps_discarded(table: &TableRef) -> bool {
 
 /// The reply to a command whose earlier attempt has written a delta.
 fn reply_to_retry(command: &ValueCommand) -> ValueReply {
-    let needed_value = command.value().is_none().then_some(true);
+    let needed_value = matches!(command.action, Action::Touch(_)).then_some(true);
     let existed = command.condition.map(|it| it == Condition::Present).or(needed_value);
     ValueReply { applied: true, existed, ..ValueReply::default() }
 }

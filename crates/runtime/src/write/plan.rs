@@ -9,13 +9,15 @@ use meridian_crdt::typed::{Kind, Operation};
 use meridian_evaluator::{check_change, check_count, check_read};
 use meridian_service::{Change, Condition, KeyPart, Only, ReadKey, RequestError, Scan, Shows};
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, Limits, VnodeId, WriteId};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, VnodeId, WriteId};
 
+use super::evaluate::RowEvaluator;
 use super::order::scope_of;
 use crate::cluster::{ClusterView, TableRef};
-use crate::command::{Action, Command, IndexQuery, Resolver, ValueCommand};
+use crate::command::{Action, Command, IndexQuery, Resolver, ValueCommand, required_version};
 use crate::coordinate::read_level;
 use crate::env::{Env, invalid};
+use crate::replica::is_ordered;
 
 /// A checked command and the way in which it runs.
 pub(super) struct Plan<'c> {
@@ -52,7 +54,13 @@ pub(super) enum Strategy<'c> {
     Paxos(Cow<'c, ValueCommand>),
 }
 
-impl Strategy<'_> {
+impl<'c> Strategy<'c> {
+    /// The strategy of a value command that the leading replica orders.
+    pub(super) fn led(command: Cow<'c, ValueCommand>) -> Self {
+        let transaction = Cow::Owned(ValueCommand::clone(&command).into_transaction());
+        Self::Leader { transaction, command: Some(command) }
+    }
+
     pub(super) fn level(&self) -> ConsistencyLevel {
         match self {
             Self::Quorum(command) | Self::Log(command) | Self::Paxos(command) => command.level,
@@ -131,7 +139,7 @@ fn check_support(
             "cannot be honoured by a write-behind table; write at ANY or change its l2_strategy"
         }
         Feature::Write { is_blind: false } if table.is_write_behind() => {
-            "on a write-behind table supports no condition, kept TTL or session"
+            "on a write-behind table supports no condition, context, kept TTL or session"
         }
         _ => return Ok(()),
     };
@@ -217,6 +225,11 @@ impl Planner {
             }
             Command::Value(command) if command.action.writes() && command.condition.is_none() => {
                 check_support(Feature::ManyKeys, &table, command.level)?;
+                if required_version(&table, command).is_some() {
+                    let why = "on a table without siblings a context is a condition, which an atomic \
+                               batch cannot check; write this key by itself, or without a context";
+                    return Err(invalid("context", why));
+                }
                 self.check_value(&table, command)?;
                 self.store.vnode_of(&command.key)
             }
@@ -280,7 +293,7 @@ impl Planner {
     fn check_value(&self, table: &TableRef, command: &ValueCommand) -> Result<(), RequestError> {
         self.limits().check_key(&command.key)?;
         self.limits().check_value(command.value().map_or(0, Bytes::len))?;
-        // No later step opens the context of a typed key, whose writes merge without one.
+        // The evaluator of typed tables cannot authenticate a context.
         if table.is_typed() && scope_of(command.level).is_none() {
             self.resolver.open_context(table, command)?;
         }
@@ -295,36 +308,39 @@ impl Planner {
     ) -> Result<Step<'c>, RequestError> {
         self.check_value(table, &command)?;
         let (level, is_serial) = (command.level, scope_of(command.level).is_some());
-        let is_blind = command.condition.is_none() && !command.action.reads_expiry() && !in_session;
+        let is_conditional =
+            command.condition.is_some() || required_version(table, &command).is_some();
+        let is_blind = !is_conditional && !command.action.reads_expiry() && !in_session;
         match command.action {
             Action::Get if !is_serial => return Ok(Step::Get(command)),
             Action::Get | Action::Touch(_) => {}
             _ => check_support(Feature::Write { is_blind }, table, level)?,
         }
-        // A typed write reports it anyway, and write-behind must not wait for a replica.
-        if matches!(command.action, Action::Delete { reports_existed: true })
-            && (is_serial || !table.is_typed() && !table.is_write_behind())
+        // A typed write reports it anyway, and write-behind must not wait for a replica. An LWW delete
+        // that finds nothing must still win over an earlier put that has not arrived.
+        let reports_existed = matches!(command.action, Action::Delete { reports_existed: true });
+        let finds_key = reports_existed && !table.is_typed() && !table.is_write_behind();
+        if is_serial && reports_existed
+            || finds_key && table.def.options.policy != ConflictPolicy::Lww
         {
             command.to_mut().condition = Some(Condition::Present);
         }
+        let reads = finds_key || is_conditional || RowEvaluator::must_read(table, &command);
         // A hint satisfies ANY, and may be applied long after the values that were read are gone.
-        let has_read = command.condition.is_some() || matches!(command.action, Action::Touch(_));
-        if has_read && level == ConsistencyLevel::Any && !table.is_typed() {
+        if reads && level == ConsistencyLevel::Any && !table.is_typed() {
             command.to_mut().level = read_level(level);
         }
         let vnode = self.store.vnode_of(&command.key);
         let strategy = if is_serial {
             Strategy::Paxos(command)
-        } else if table.is_typed() || command.condition.is_some() {
-            let transaction = Cow::Owned(ValueCommand::clone(&command).into_transaction());
-            Strategy::Leader { transaction, command: Some(command) }
+        } else if table.is_typed() || reads {
+            Strategy::led(command)
         } else if command.level != ConsistencyLevel::Any || self.has_replica(table, vnode) {
             Strategy::Quorum(command)
         } else if is_blind {
             Strategy::Log(command)
         } else {
-            let why = "needs a live replica when used in a session or with a kept TTL; nothing \
-                       was written";
+            let why = "needs a live replica when used in a session; nothing was written";
             return Err(RequestError::Level { level, why });
         };
         Ok(Step::Execute(vnode, strategy))
@@ -428,6 +444,12 @@ impl Planner {
         }
         check_support(Feature::ManyKeys, table, level)
     }
+}
+
+/// Whether [fences](meridian_coordinator::key_fence) order the blind puts of a table. On a siblings
+/// table such a put only adds, and on a typed one it passes the leader.
+pub(super) fn has_ordered_puts(table: &TableRef, level: ConsistencyLevel) -> bool {
+    table.def.options.policy == ConflictPolicy::Lww && is_ordered(level)
 }
 
 /// Whether a change at a serial level writes a string unless its key has another type. The leader

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
-use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
+use meridian_coordinator::key_fence::Obstacle;
+use meridian_coordinator::message::{
+    NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
+};
 use meridian_coordinator::{
     Cause, Failure, PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite,
     WritePlan,
@@ -117,6 +120,9 @@ impl Exchange for PutExchange {
             }
             // The offer ends the put once the rival is stored. A failure would end one at ALL earlier.
             ReplicaReply::Named(rival) => return accept(Some(rival)),
+            ReplicaReply::Refused(Refusal::Outranked(obstacle)) => {
+                return self.coordinator.outranked(call, &mut self.put, from, obstacle);
+            }
             ReplicaReply::Refused(refusal) => PutEvent::ReplicaRefused { from, refusal },
             _ => return rpc.note_mismatched_reply(from),
         };
@@ -215,7 +221,7 @@ impl WriteCoordinator {
         let waits = |it: &Commit| !self.store.is_settled(it) && !broken(Mutation::AckBeforeSettled);
         let (mut offered, mut unsettled) = (None, None);
         match (&put.offer, commit.filter(waits)) {
-            (Some(offer), _) => offered = Some(offer.request(delta)),
+            (Some(offer), _) => offered = Some(offer.request()),
             (None, Some(commit)) => unsettled = Some((PutEvent::Minted(delta), commit)),
             (None, None) => put.run.machine.step(PutEvent::Minted(delta), now, &mut actions),
         }
@@ -352,10 +358,33 @@ impl WriteCoordinator {
         }
     }
 
+    /// Handles a witness that refuses an offer for its timestamp. It is healthy, so it needs no hint,
+    /// but an ordinary copy once another witness has accepted the offer.
+    fn outranked(&self, call: Call, put: &mut RunningPut, witness: NodeId, obstacle: Obstacle) {
+        if !put.asked.contains(&witness)
+            || put.offer.as_ref().is_some_and(|offer| !offer.awaits(witness, obstacle))
+        {
+            return;
+        }
+        put.asked.retain(|node| *node != witness);
+        let Some(offer) = &mut put.offer else {
+            let copy = put.run.machine.copy_sent_to(witness);
+            let send = copy.map(|write| PutAction::Send { to: witness, write });
+            self.perform_put(call, put, send.into_iter().collect(), self.env.now());
+            return self.put_stepped(call, put);
+        };
+        if offer.is_renewed_after(call, witness, obstacle) {
+            let request = offer.request();
+            put.asked = offer.witnesses().into();
+            self.send_offer(call, put, request);
+        } else if let Some(offer) = put.offer.take_if(|it| it.witnesses().is_empty()) {
+            self.fail_locked(call, put, offer.abandon());
+        }
+    }
+
     /// Ends a put whose offer is not stored here.
-    pub(super) fn end_offer(&self, call: Call, failure: Failure) {
-        self.rpc
-            .with_exchange(call, |PutExchange { put, .. }| self.fail_locked(call, put, failure));
+    pub(super) fn end_offer(&self, call: Call, error: RequestError) {
+        self.rpc.with_exchange(call, |PutExchange { put, .. }| self.fail_locked(call, put, error));
     }
 
     /// Makes a replica pull what no put will send.
@@ -363,9 +392,9 @@ impl WriteCoordinator {
         self.hints.leave_to_repair(peer, keyspace);
     }
 
-    fn fail_locked(&self, call: Call, put: &mut RunningPut, failure: Failure) {
+    fn fail_locked(&self, call: Call, put: &mut RunningPut, error: RequestError) {
         if !put.run.is_answered() {
-            put.run.reply(Err(self.error_of(&put.run.machine.write().row, failure)));
+            put.run.reply(Err(error));
         }
         self.rpc.after_step(call, true, None, &mut put.run.scheduled);
     }

@@ -9,17 +9,20 @@ use meridian_command::Transaction;
 use meridian_coordinator::dedup::Verdict;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
+use meridian_crdt::Context;
 use meridian_service::{Effect, Outcome, RequestError, Results};
-use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
+use meridian_types::{ConsistencyLevel, Hlc, NodeId, VnodeId, WriteId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::commit::{Committer, Task, row_of};
-use super::order::{Home, Homes, LeaderRouter, Offers, SerialOps, refused, unreplicated};
-use super::plan::{Plan, Step, Strategy};
+use super::order::{
+    Home, Homes, LeaderRouter, Offers, SerialOps, refused, undecided, unreplicated,
+};
+use super::plan::{Plan, Step, Strategy, has_ordered_puts};
 use super::scope::{Origin, Scope};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
-use crate::command::{Action, Reply, Resolver, ValueCommand, ValueReply};
+use crate::command::{Action, Reply, Resolver, ValueCommand, ValueReply, required_version};
 use crate::coordinate::{Candidates, OpenSession, ReplicaAttempt, fail_over, read_level};
 use crate::env::Env;
 use crate::load::{Budget, interruption};
@@ -47,6 +50,30 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     pub(super) async fn dispatch(
+        &self,
+        scope: Scope<'_>,
+        plan: &mut Plan<'_>,
+        write_id: Option<WriteId>,
+    ) -> Replied {
+        let reply = self.run(scope, plan, write_id).await?;
+        // A blind put is not applied only if its minter could not order it.
+        let (Step::Execute(vnode, Strategy::Quorum(put)), Reply::Value(unordered)) =
+            (&plan.step, &reply)
+        else {
+            return Ok(reply);
+        };
+        if unordered.applied || scope.is_forwarded() {
+            return Ok(reply);
+        }
+        let (level, was_offered) = (put.level, unordered.stamp != Hlc::ZERO);
+        plan.step = Step::Execute(*vnode, Strategy::led(put.clone()));
+        pin_with(|| self.run(scope, plan, write_id)).await.map_err(|error| match error.effect() {
+            Effect::NotApplied if was_offered => undecided(level, error),
+            _ => error,
+        })
+    }
+
+    async fn run(
         &self,
         scope: Scope<'_>,
         plan: &mut Plan<'_>,
@@ -92,13 +119,15 @@ impl Dispatcher {
             }
             _ => self.execute(scope, task).await,
         }?;
-        // The evaluator of typed tables knows no contexts.
+        // The evaluator of typed tables cannot seal a context.
         if let Some(command) = task.strategy.command().filter(|command| command.with_context)
             && let Reply::Program(outcome) = &mut reply
             && let Some(Results::Outcomes(outcomes)) = &mut outcome.results
             && let ([Outcome::Put(put)], true) = (&mut outcomes[..], table.is_typed())
         {
-            put.context = Some(self.resolver.nothing_seen(table, &command.key));
+            let context =
+                self.resolver.written_context(table, command, &Context::default(), put.stamp);
+            put.context = context.filter(|_| put.applied);
         }
         Ok(reply)
     }
@@ -350,6 +379,14 @@ impl Dispatcher {
             }
             Strategy::Log(_) => return Ok(Candidates::inline([me])),
             Strategy::Quorum(_) => true,
+            // Without a vote, only a condition gains from meeting the other writes on one replica.
+            Strategy::Leader { transaction, command: Some(command) }
+                if !table.is_typed() && command.action.writes() =>
+            {
+                let is_conditional = command.condition.is_some() || !transaction.watched.is_empty();
+                let is_guarded = is_conditional || required_version(table, command).is_some();
+                !is_ordered(command.level) && !is_guarded && !transaction.with_versions
+            }
             // Key versions are valid only on the replica that issued them.
             Strategy::Leader { transaction: it, .. } => {
                 it.read_only && !it.with_versions && it.watched.is_empty() && !strategy.is_serial()
@@ -362,6 +399,13 @@ impl Dispatcher {
             None => self.leaders.leaders(at),
         }?;
         nodes.sort_by_key(|node| runs_anywhere && *node != me);
+        if matches!(strategy, Strategy::Quorum(_)) && has_ordered_puts(table, strategy.level()) {
+            let (decides, all) = (self.leaders.decides(table, vnode), nodes.clone());
+            let can_order = |minter: &NodeId| all.iter().any(|it| decides(*minter, *it));
+            if let Some(first) = nodes.iter().position(can_order) {
+                nodes[..=first].rotate_right(1);
+            }
+        }
         Ok(nodes)
     }
 

@@ -12,6 +12,7 @@ use super::bulk_reader::BulkReader;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::mint::Minter;
+use crate::mint::future_timestamps::stamp_not_below;
 use crate::mint::hlc::HlcBounds;
 use crate::tables::Tables;
 use crate::tables::table::{Place, proven};
@@ -49,6 +50,8 @@ pub struct LocalWrite {
     pub must_win: bool,
     /// The layout that the write was planned with. `None`: the epoch fence is not checked.
     pub epoch: Option<Epoch>,
+    /// The write is refused if the HLC has passed this timestamp.
+    pub not_after: Option<Hlc>,
 }
 
 /// A minted write.
@@ -102,9 +105,10 @@ impl LocalWrites<'_> {
         self.minter
             .follow_renewed(Renewal::from_write(write.value.as_ref(), write.expires), now)?;
         let (context, stored) = context_of(&place, &vnode, write.context)?;
-        let dot = self.minter.dots(&vnode).mint(&context)?;
         // Under the vnode lock, so that timestamps rise with counters.
         let (stamp, bounds) = self.minter.winning_stamp(&place, &vnode, write.must_win, now)?;
+        check_limit(stamp, bounds, write.not_after)?;
+        let dot = self.minter.dots(&vnode).mint(&context)?;
         let entry = Entry { dot, stamp, expires: write.expires, value: write.value };
         let delta = Delta { entry, context };
         if !is_stored {
@@ -129,7 +133,8 @@ impl LocalWrites<'_> {
         let mut dots = self.minter.dots(&vnode);
         let dot = dots.peek()?;
         let context = context_of(&place, &vnode, write.context)?.0;
-        let mut stamp = self.minter.winning_stamp(&place, &vnode, false, now)?.0;
+        let (mut stamp, bounds) = self.minter.winning_stamp(&place, &vnode, false, now)?;
+        check_limit(stamp, bounds, write.not_after)?;
         if stamp <= above {
             self.minter.hlc().observe(above, now)?;
             stamp = self.minter.hlc().tick(now).0;
@@ -139,6 +144,16 @@ impl LocalWrites<'_> {
         dots.mint_for(&delta)?;
         self.minter.hold(&vnode, dot)?;
         Ok(delta)
+    }
+
+    pub(crate) fn stamp_not_below(
+        &self,
+        row: &RowKey,
+        lowest: Hlc,
+    ) -> Result<Option<Hlc>, StoreError> {
+        let place = self.tables.locate(row)?;
+        let vnode = self.writer.lock_owned(&place.table.vnodes, place.vnode)?;
+        stamp_not_below(&place, &vnode, lowest)
     }
 
     pub(crate) fn mint_fold(
@@ -236,6 +251,12 @@ impl LocalWrites<'_> {
         }
         Ok((group, staged.store(&mut vnode, bounds)?))
     }
+}
+
+/// The successor of a row from the future does not come from the HLC, and would never meet a limit.
+fn check_limit(stamp: Hlc, bounds: HlcBounds, limit: Option<Hlc>) -> Result<(), StoreError> {
+    let is_late = limit.is_some_and(|limit| stamp > limit) && !bounds.is_ahead();
+    if is_late { Err(StoreError::StampTooLate) } else { Ok(()) }
 }
 
 /// The context of a new delta, and the stored row if it had to be read.

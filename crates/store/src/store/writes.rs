@@ -25,6 +25,30 @@ impl Store {
         self.owners.minter.tick(now)
     }
 
+    /// No later write of this node gets a lower timestamp.
+    #[must_use]
+    pub fn lowest_stamp(&self, now: Millis) -> Hlc {
+        self.owners.minter.hlc().last().max(Hlc::new(now, 0))
+    }
+
+    /// Moves the HLC past a timestamp of another replica, and returns a later one.
+    ///
+    /// # Errors
+    /// It is too far ahead.
+    pub fn stamp_above(&self, other: Hlc, now: Millis) -> Result<Hlc, StoreError> {
+        self.owners.minter.hlc().observe(other, now)?;
+        Ok(self.owners.minter.hlc().tick(now).0)
+    }
+
+    /// The timestamp of an LWW row, if it is at least `lowest`. The row is read only if its vnode has
+    /// such a timestamp.
+    ///
+    /// # Errors
+    /// The row cannot be read.
+    pub fn stamp_not_below(&self, row: &RowKey, lowest: Hlc) -> Result<Option<Hlc>, StoreError> {
+        self.local_writes().stamp_not_below(row, lowest)
+    }
+
     /// Gives timestamps a resolution of microseconds. `micros_since` tells how much wall-clock time
     /// has passed since the start of a millisecond. Only the first call has an effect.
     #[doc(hidden)]

@@ -4,7 +4,10 @@
 //! read or write follow field by field, and all others as protobuf.
 
 use bytes::Bytes;
+use meridian_coordinator::key_fence::OrderCheck;
+use meridian_coordinator::leadership::Probe;
 use meridian_coordinator::message::{OutlineRequest, ReplicaReply, ReplicaRequest, Written};
+use meridian_coordinator::offer::WriteAttempt;
 use meridian_types::RequestId;
 use prost::Message;
 
@@ -26,6 +29,9 @@ const TRANSACT: u8 = 6;
 const WRITE_GROUP: u8 = 7;
 const OFFER: u8 = 8;
 const READ_OUTLINE: u8 = 9;
+/// From protocol 7.
+const CHECKED_OFFER: u8 = 10;
+const FENCING_PROBE: u8 = 11;
 /// Kinds of replies.
 const REPLY: u8 = 64;
 const WRITTEN: u8 = 65;
@@ -127,6 +133,11 @@ fn pack_request(request: &ReplicaRequest, out: &mut Vec<u8>) -> Option<u8> {
     match request {
         ReplicaRequest::Write(write) => write.put(out).map(|()| WRITE),
         ReplicaRequest::WriteGroup(group) => group.put(out).map(|()| WRITE_GROUP),
+        ReplicaRequest::Offer(offer) if offer.1.check == OrderCheck::FenceAndValue => {
+            offer.0.put(out)?;
+            let attempt = WriteAttempt { check: OrderCheck::None, ..offer.1.clone() };
+            attempt.put(out).map(|()| CHECKED_OFFER)
+        }
         ReplicaRequest::Offer(offer) => offer.put(out).map(|()| OFFER),
         ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline } => {
             row.put(out)?;
@@ -137,6 +148,9 @@ fn pack_request(request: &ReplicaRequest, out: &mut Vec<u8>) -> Option<u8> {
             outline.known.put(out).map(|()| READ_OUTLINE)
         }
         ReplicaRequest::Snapshot(read) => read.put(out).map(|()| SNAPSHOT),
+        ReplicaRequest::Probe(probe @ Probe { fence: Some(fence), .. }) => {
+            (Probe { fence: None, ..probe.clone() }, *fence).put(out).map(|()| FENCING_PROBE)
+        }
         ReplicaRequest::Probe(probe) => probe.put(out).map(|()| PROBE),
         ReplicaRequest::Propose(proposal) => proposal.put(out).map(|()| PROPOSE),
         ReplicaRequest::Transact(forwarded) => forwarded.put(out).map(|()| TRANSACT),
@@ -180,6 +194,11 @@ fn unpack_body(kind: u8, from: &mut Source<'_>) -> Option<PeerBody> {
         WRITE => Request(ReplicaRequest::Write(from.get()?)),
         WRITE_GROUP => Request(ReplicaRequest::WriteGroup(from.get()?)),
         OFFER => Request(ReplicaRequest::Offer(from.get()?)),
+        CHECKED_OFFER => {
+            let (write, attempt) = from.get()?;
+            let attempt = WriteAttempt { check: OrderCheck::FenceAndValue, ..attempt };
+            Request(ReplicaRequest::Offer(Box::new((write, attempt))))
+        }
         READ | READ_OUTLINE => {
             let is_outline = kind == READ_OUTLINE;
             let (row, seen, (kind, class, epoch, is_isolated)) = from.get()?;
@@ -190,6 +209,10 @@ fn unpack_body(kind: u8, from: &mut Source<'_>) -> Option<PeerBody> {
         }
         SNAPSHOT => Request(ReplicaRequest::Snapshot(from.get()?)),
         PROBE => Request(ReplicaRequest::Probe(from.get()?)),
+        FENCING_PROBE => {
+            let (probe, fence) = from.get()?;
+            Request(ReplicaRequest::Probe(Probe { fence: Some(fence), ..probe }))
+        }
         PROPOSE => Request(ReplicaRequest::Propose(from.get()?)),
         TRANSACT => Request(ReplicaRequest::Transact(from.get()?)),
         WRITTEN => Reply(ReplicaReply::Written(Written::default())),

@@ -158,13 +158,13 @@ structs! {
     RowKey { keyspace, table, vnode, key };
     WriteDelta { row, delta, write_id, forward_to, reply_to, hinted, epoch };
     GroupWrite { last, earlier };
-    WriteAttempt { coordinator, minter, sent, witnesses };
+    WriteAttempt { coordinator, minter, sent, witnesses } without check;
     ReadKey { table, key, field, part, consistency };
     SnapshotRequest { table, read, now, kind, epoch, in_session, wanted, sources };
     KeySnapshot { digest, is_summary, clock, dots, is_unchanged } without outcome;
     Term { number, leader };
     Ballot { term, index };
-    Probe { keyspace, vnode, class, epoch, term, command, needs, trial } without home;
+    Probe { keyspace, vnode, class, epoch, term, command, needs, trial } without home, fence;
     LiveEntry { row, dot, stamp };
     Promise { memory_ms } without vote, earlier, may_lack_receipt, home;
     ProbeReply { clock, entries, promise };

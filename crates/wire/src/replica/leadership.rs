@@ -32,6 +32,7 @@ impl From<&Probe> for v1::Probe {
             trial: probe.trial.as_ref().map(|(_, transaction)| (&**transaction).into()),
             table: probe.trial.as_ref().map_or(0, |(table, _)| table.0),
             home: probe.home.map(|dc| dc.0.into()),
+            fence: probe.fence.map(|it| it.0),
         }
     }
 }
@@ -55,6 +56,7 @@ impl TryFrom<v1::Probe> for Probe {
                 None => None,
             },
             home: probe.home.and_then(|dc| dc.try_into().ok()).map(DcId),
+            fence: probe.fence.map(Hlc),
         })
     }
 }
@@ -313,6 +315,7 @@ mod tests {
             needs,
             trial,
             home: Some(DcId(0)),
+            fence: Some(Hlc(8)),
         };
         round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
         let entries = vec![LiveEntry { row: KEY, dot: DOT, stamp: Hlc(4) }];

@@ -66,6 +66,9 @@ use crate::v1::peer_message::Body;
 /// would misread a message; fields that it may ignore need no new version.
 pub const PROTOCOL: u32 = 7;
 
+/// From this version on, replicas keep the [fences](meridian_coordinator::key_fence) of LWW keys.
+pub const KEY_FENCES: u32 = 7;
+
 /// The first version whose nodes bind a client's write ID to the content of its write.
 pub const BINDS_WRITE_IDS: u32 = 7;
 

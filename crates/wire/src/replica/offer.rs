@@ -1,5 +1,6 @@
 //! Attempts at forwarded plain writes, and their withdrawal.
 
+use meridian_coordinator::key_fence::OrderCheck;
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_crdt::Actor;
 use meridian_types::{Epoch, Hlc, Incarnation, NodeId};
@@ -17,6 +18,8 @@ impl From<&WriteAttempt> for v1::WriteAttempt {
             minter: attempt.minter.0,
             sent: attempt.sent.0,
             witnesses: attempt.witnesses.iter().map(witness).collect(),
+            checks_fence: attempt.check != OrderCheck::None,
+            checks_value: attempt.check == OrderCheck::FenceAndValue,
         }
     }
 }
@@ -30,6 +33,11 @@ impl From<v1::WriteAttempt> for WriteAttempt {
             minter: NodeId(attempt.minter),
             sent: Hlc(attempt.sent),
             witnesses: attempt.witnesses.into_iter().map(actor).collect(),
+            check: match (attempt.checks_fence, attempt.checks_value) {
+                (_, true) => OrderCheck::FenceAndValue,
+                (true, false) => OrderCheck::Fence,
+                (false, false) => OrderCheck::None,
+            },
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meridian_coordinator::key_fence::Obstacle;
 use meridian_coordinator::message::{PageReply, PageRow, Refusal, ReplicaReply, Written};
 use meridian_coordinator::offer::Withdrawn;
 use meridian_crdt::RowVersion;
@@ -152,6 +153,8 @@ impl From<&Refusal> for v1::Refusal {
             Refusal::Malformed(why) => Why::Malformed(why.clone()),
             Refusal::GivenUp => Why::GivenUp(v1::Nothing {}),
             Refusal::LaterTerm(term) => Why::LaterTerm((*term).into()),
+            Refusal::Outranked(Obstacle::Fence(stamp)) => Why::BelowFence(stamp.0),
+            Refusal::Outranked(Obstacle::Value(stamp)) => Why::BelowValue(stamp.0),
         };
         Self { why: Some(why) }
     }
@@ -177,6 +180,8 @@ impl TryFrom<v1::Refusal> for Refusal {
             Why::Malformed(why) => Self::Malformed(why),
             Why::GivenUp(v1::Nothing {}) => Self::GivenUp,
             Why::LaterTerm(term) => Self::LaterTerm(term.into()),
+            Why::BelowFence(stamp) => Self::Outranked(Obstacle::Fence(Hlc(stamp))),
+            Why::BelowValue(stamp) => Self::Outranked(Obstacle::Value(Hlc(stamp))),
         })
     }
 }

@@ -50,7 +50,7 @@ impl Model {
     }
 
     pub(super) fn run(&mut self, op: Op, protocol: Protocol, serial: bool) -> Expected {
-        // At the serial levels, items keep their siblings, and their context is no condition.
+        // At the serial levels, items behave as at the others.
         let serial = serial && !op.is_on_items();
         let mut next = Self { protocol, serial, step: self.step + 1, ..self.clone() };
         let answer = next.evaluate(op)?;
@@ -75,7 +75,7 @@ impl Model {
     }
 
     fn evaluate(&mut self, op: Op) -> Expected {
-        if !self.holds(op.condition()) {
+        if !self.holds(op) {
             return Ok(Answer::Applied(false));
         }
         match op {
@@ -183,13 +183,17 @@ impl Model {
         Ok(Answer::Numbers(vec![sum]))
     }
 
-    fn holds(&self, condition: If) -> bool {
-        let key = &self.keys[0];
-        match condition {
+    fn holds(&self, op: Op) -> bool {
+        let (key, is_delete) = (&self.keys[0], matches!(op, Op::Delete(_)));
+        match op.condition() {
             If::Always => true,
             If::Absent => key.entries.is_empty(),
             If::Present => !key.entries.is_empty(),
-            If::Context => !self.serial || key.changed == self.seen.changed,
+            If::Context if self.serial => key.changed == self.seen.changed,
+            If::Context if matches!(self.policy, Policy::Siblings | Policy::Merge) => true,
+            // Without siblings it covers the value, or its absence, and a delete loses nothing there.
+            If::Context if key.entries.is_empty() => self.seen.entries.is_empty() || is_delete,
+            If::Context => key.entries.iter().all(|it| self.seen.has(it)),
             // `WATCH` covers the key, as in Redis, whereas an ETag covers a value without its TTL.
             If::Version if self.protocol == Protocol::Resp => key.changed == self.seen.changed,
             If::Version => {

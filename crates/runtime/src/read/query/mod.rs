@@ -288,7 +288,7 @@ impl Query<'_> {
         };
         let seen = done.reader.filter(|_| with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
-        let context = seen.map(|seen| resolver.seal(table, &key, &seen));
+        let context = seen.map(|seen| resolver.seal_with_values(table, &key, &seen, &values));
         let values = values.into_iter().map(Into::into).collect();
         Ok(IndexMatch { key, values, context, ..Default::default() })
     }

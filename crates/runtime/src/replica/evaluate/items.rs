@@ -1,5 +1,6 @@
 //! Runs reads and writes of items inside a transaction.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -69,12 +70,23 @@ impl ItemPrograms {
             return Ok(Bytes::new());
         }
         let next = outcome.last.as_ref().map(|last| read.cursor_after(last));
+        // An LWW item has no siblings for a context to select, so that is a condition on its version.
+        let versioned =
+            outcome.items.iter().filter(|_| read.with_context && policy == ConflictPolicy::Lww);
+        let versions = BTreeMap::from_iter(versioned.map(|it| (it.sort_key.clone(), it.version)));
         let page = items::page(outcome, next, &|sort_key, context| {
             let scope = TokenScope {
                 table: table.def.id,
                 key: &RowName::join(&access.partition, sort_key),
             };
-            ContextToken::seal(&self.token_key, scope, context).into_bytes().into()
+            let token = ContextToken::seal(&self.token_key, scope, context);
+            versions
+                .get(sort_key)
+                .into_iter()
+                .copied()
+                .fold(token, ContextToken::with_version)
+                .into_bytes()
+                .into()
         });
         Ok(page.encode_to_vec().into())
     }

@@ -61,7 +61,7 @@ pub(crate) fn trial_of(
 }
 
 fn is_blind_put(command: &KeyCommand) -> bool {
-    matches!(command, KeyCommand::Value(it) if it.condition.is_none() && it.value().is_some())
+    matches!(command, KeyCommand::Value(it) if it.is_blind_put())
 }
 
 impl Evaluator {

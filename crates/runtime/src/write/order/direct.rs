@@ -1,13 +1,16 @@
-//! Plain writes, which need no agreement: any replica mints the dot, and the lattice orders them.
+//! Blind writes, which need no vote: any replica mints the dot.
 
 use std::sync::Arc;
 
 use meridian_coordinator::message::NamedWrite;
+use meridian_coordinator::offer::WriteAttempt;
 use meridian_crdt::{Context, Dot};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Minted, Store};
-use meridian_types::{ConsistencyLevel, Millis, NodeId, RowKey, WriteId};
+use meridian_types::{ConsistencyLevel, Millis, NodeId, RowKey, VnodeId, WriteId};
+use meridian_wire::replica::KEY_FENCES;
 
+use super::offer::{OUTRANKED, OfferedPut};
 use super::{LeaderRouter, Offers};
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::{ValueCommand, ValueReply};
@@ -15,10 +18,11 @@ use crate::coordinate::{Candidates, Waiting};
 use crate::env::Env;
 use crate::load::{Load, interruption};
 use crate::repair::CatchUp;
-use crate::replica::{Place, Replica};
+use crate::replica::{Fences, Place, Replica};
 use crate::write::commit::{Task, row_of};
 use crate::write::evaluate::RowEvaluator;
 use crate::write::group::Deltas;
+use crate::write::plan::has_ordered_puts;
 use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
 use crate::write::scope::Scope;
 
@@ -32,16 +36,20 @@ pub(crate) struct DirectWrites {
     pub(crate) replica: Arc<Replica>,
     pub(crate) write_coordinator: Arc<WriteCoordinator>,
     pub(crate) offers: Arc<Offers>,
+    pub(crate) fences: Arc<Fences>,
     pub(crate) leaders: Arc<LeaderRouter>,
     pub(crate) rows: Arc<RowEvaluator>,
 }
 
 impl DirectWrites {
     /// Evaluates a command, gives its write a dot, and waits for the level. Returns that dot too.
+    ///
+    /// A put that only the leader can order is not `applied`. Its reply has a timestamp if a witness
+    /// may have stored an offer of it.
     pub(in crate::write) async fn write(
         &self,
         scope: Scope<'_>,
-        Task { table, vnode, .. }: Task<'_>,
+        Task { table, vnode, write_id, .. }: Task<'_>,
         command: &ValueCommand,
     ) -> Result<(ValueReply, Option<Dot>), RequestError> {
         let (keyspace, level) = (table.def.keyspace, command.level);
@@ -54,45 +62,63 @@ impl DirectWrites {
             Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
         }
         let edit = self.rows.edit_of(&scope.budget, table, command).await?;
-        let mut found = None;
-        if RowEvaluator::must_read(table, command) {
-            found = Some(Box::pin(self.rows.read_for_minting(scope, table, command)).await?);
-        }
-        let (mut reply, write) = self.rows.evaluate(table, (command, edit), found.as_ref())?;
-        // Concurrent deletes could all claim to have removed the value.
-        reply.existed.take_if(|_| !command.action.reads_expiry());
+        let (reply, write) = self.rows.evaluate(table, (command, edit), None)?;
         let Some(write) = write else { return Ok((reply, None)) };
         let (budget, row) = (&scope.budget, row_of(table, vnode, &command.key));
         let mut claim = None;
         if let Some(id) = command.write_id {
             claim = Some(self.offers.claim((budget, level), &row, id, command.bytes()).await?);
         }
-        let mut own = None;
+        let needs_order = has_ordered_puts(table, level) && self.cluster.all_speak(KEY_FENCES);
         // No coordinator takes a write at ALL to a second minter, but a client may.
         let is_final =
             level == ConsistencyLevel::All && command.write_id.is_some_and(WriteId::is_internal);
-        if scope.origin.may_repeat
-            && !is_final
-            && scope.origin.attempt.is_none()
-            && let Some(id) = command.write_id
+        let mut attempt = scope.origin.attempt.filter(|_| claim.is_some()).cloned();
+        if attempt.is_none()
+            && (needs_order || scope.origin.may_repeat && !is_final)
+            && let Some(id) = command.write_id.or(write_id)
         {
-            own = self.leaders.write_attempt((table, vnode, level), id, self.env.id());
+            attempt = self.leaders.write_attempt((table, vnode, level), id, self.env.id());
         }
         interruption::check(&self.env, budget, level)?;
-        let put = if let Some(attempt) =
-            scope.origin.attempt.or(own.as_ref()).and_then(|it| Some((it, claim.take()?)))
-        {
-            self.offers.put_row(budget, (table, row), (write, level), attempt).await?
-        } else {
-            self.mint(&budget.left(self.env.now()), table, row, write, level)?
+        let open = needs_order.then(|| self.fences.open(row.table, &row.key));
+        let lowest = self.store.lowest_stamp(self.env.wall());
+        if open.as_ref().is_some_and(|open| {
+            !open.put.admits(lowest)
+                || attempt.as_mut().is_some_and(|it| !self.keep_deciding(table, vnode, it))
+        }) {
+            return Ok((ValueReply::default(), None));
+        }
+        let put = match attempt {
+            Some(attempt) => {
+                let put = OfferedPut { table, row, write, level, attempt, claim, open };
+                self.offers.put_row(budget, put).await?
+            }
+            None => {
+                let _until_stored = (claim, open);
+                self.mint(&budget.left(self.env.now()), table, row, write, level)?
+            }
         };
-        drop(claim);
-        let written = put.written(level).await?;
+        let written = match put.written(level).await {
+            Err(error) if error == OUTRANKED => {
+                return Ok((ValueReply { stamp: lowest, ..ValueReply::default() }, None));
+            }
+            written => written?,
+        };
         if let Some(session) = scope.session {
             session.note_written(keyspace, vnode, written.done.dot, level);
         }
-        let context = self.rows.written_context(table, command, written.done.dot, written.context);
+        let context = self.rows.written_context(table, command, written.done, written.context);
         Ok((ValueReply { context, stamp: written.done.stamp, ..reply }, Some(written.done.dot)))
+    }
+
+    /// Keeps the witnesses that can order a put with this replica. Returns whether the offer has any
+    /// use: without one, only the leader can order it.
+    fn keep_deciding(&self, table: &TableRef, vnode: VnodeId, attempt: &mut WriteAttempt) -> bool {
+        let (decides, count) = (self.leaders.decides(table, vnode), attempt.witnesses.len());
+        attempt.witnesses.retain(|it| decides(self.env.id(), it.node));
+        let responds = attempt.witnesses.iter().any(|it| !self.cluster.is_stalled(it.node));
+        responds || attempt.witnesses.len() == count
     }
 
     /// Pulls what a session has seen from the replicas that wrote it, or else from any other. The write

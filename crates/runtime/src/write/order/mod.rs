@@ -3,11 +3,12 @@
 //! Each ordering produces deltas, and tells `replicate` with a `LocalState` how far they have come on
 //! this node.
 //!
-//! - **Direct** (`direct`), for plain puts and deletes. Any replica mints a dot and stores the delta
+//! - **Direct** (`direct`), for writes that read nothing. Any replica mints a dot and stores the delta
 //!   without asking another. The table's policy resolves concurrent writes. It hands over `Stored`.
-//! - **Offered** (`offer`), for a direct write that may be repeated elsewhere. The minter only holds the
-//!   dot, and stores the delta once a witness in its datacenter has. A witness that knows the write ID
-//!   answers with the earlier delta, and a failed attempt is withdrawn. It hands over `Offered`.
+//! - **Offered** (`offer`), for a direct write that may be repeated elsewhere, and for every put on an LWW
+//!   table at a quorum level, which its witnesses [order](meridian_coordinator::key_fence). The minter
+//!   only holds the dot, and stores the delta once a witness in its datacenter has. A witness that knows
+//!   the write ID answers with the earlier delta, and a failed attempt is withdrawn. It hands over `Offered`.
 //! - **Voted** (`vote`), for commands that read before they write. The vnode's leader catches up,
 //!   evaluates, and has a local majority vote for the deltas. The proposal has carried them to the
 //!   voters, so it hands over `Voted`. Below the quorum levels, or as the only local replica, the leader

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_coordinator::key_fence::{Obstacle, OrderCheck};
 use meridian_coordinator::message::{
     LoggedBatch, NamedWrite, PageReply, PageRequest, PageRow, ReadKind, Refusal, Reserve, VnodeDot,
     WriteDelta, Written,
@@ -211,12 +212,13 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
 }
 
 pub(super) fn attempt() -> impl Strategy<Value = WriteAttempt> {
-    (any::<(u32, u32, u64)>(), vec(dot().prop_map(|it| it.actor), 0..3)).prop_map(
-        |(it, witnesses)| WriteAttempt {
+    (any::<(u32, u32, u64)>(), vec(dot().prop_map(|it| it.actor), 0..3), 0..3_usize).prop_map(
+        |(it, witnesses, check)| WriteAttempt {
             coordinator: NodeId(it.0),
             minter: NodeId(it.1),
             sent: Hlc(it.2),
             witnesses: witnesses.into(),
+            check: [OrderCheck::None, OrderCheck::Fence, OrderCheck::FenceAndValue][check],
         },
     )
 }
@@ -501,6 +503,8 @@ fn refusal() -> impl Strategy<Value = Refusal> {
         Just(Refusal::Rebuilding),
         text().prop_map(Refusal::Malformed),
         Just(Refusal::GivenUp),
+        any::<u64>().prop_map(|it| Refusal::Outranked(Obstacle::Fence(Hlc(it)))),
+        any::<u64>().prop_map(|it| Refusal::Outranked(Obstacle::Value(Hlc(it)))),
     ]
 }
 

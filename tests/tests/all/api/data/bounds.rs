@@ -96,9 +96,8 @@ async fn a_bound_of_the_wrong_type_or_a_rounded_time_destroys_nothing() -> Resul
     let cluster = Cluster::start("one-node").await?;
     cluster.meridian(&["table", "create", "app.t", "--sort-key", "--policy", "lww"])?;
     let node = cluster.nodes()?.remove(0);
-    let client = cluster.client(&node.datacenter).await?;
-    let table = client.table("app.t")?;
-    super::rounded_times::replace_no_other_item(&client, "app.t").await?;
+    let table = cluster.client(&node.datacenter).await?.table("app.t")?;
+    super::rounded_times::replace_no_other_item(&table).await?;
     the_sdk_refuses_only_mistakes(&table).await?;
     a_batch_is_refused_whole(&table, &node).await
 }

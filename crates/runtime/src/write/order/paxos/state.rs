@@ -3,11 +3,9 @@
 use bytes::Bytes;
 use meridian_crdt::summary::Summary;
 use meridian_crdt::{Context, Dot, Row};
+use meridian_evaluator::context::{self, PRESENT};
 use meridian_service::ReadValue;
 use meridian_types::{Hlc, Millis, murmur3};
-
-/// The bit of a version that marks a key with a value.
-const PRESENT: u64 = 1 << 63;
 
 /// A key at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,9 +35,9 @@ pub(super) fn outline_version(row: &Row, now: Millis) -> u64 {
 /// The state that a compare-and-set replaces.
 #[derive(Clone, Debug)]
 pub(super) enum Expected {
-    /// From a serial read or write, with the dots that it saw.
+    /// From a serial request, or one on a table without siblings, with the dots that it saw.
     Version(u64, Context),
-    /// From a read at another level.
+    /// From any other request.
     Covered(Context),
     /// A state that the key has left.
     Nothing,
@@ -81,13 +79,7 @@ impl State {
         if !self.exists() {
             return (self.stamp.0 & !PRESENT).max(1);
         }
-        let mut bytes = Vec::new();
-        for ReadValue { value, stamp, expires } in &self.values {
-            bytes.extend_from_slice(&stamp.0.to_be_bytes());
-            bytes.extend_from_slice(&expires.unwrap_or_default().0.to_be_bytes());
-            bytes.extend_from_slice(&murmur3::x64_128(value).to_be_bytes());
-        }
-        u64::try_from(murmur3::x64_128(&bytes) >> 64).unwrap_or_default() | PRESENT
+        context::serial_version(&self.values)
     }
 
     pub(super) fn is(&self, expected: &Expected) -> bool {
@@ -95,13 +87,18 @@ impl State {
             // Collecting a tombstone does not change the key.
             Expected::Version(seen, _) if self.has_no_trace() => seen & PRESENT == 0,
             Expected::Nothing => false,
+            Expected::Version(seen, dots) if *seen == context::version(&self.values) => {
+                self.exists() || self.is_covered_by(dots)
+            }
             Expected::Version(seen, _) => {
                 *seen == self.version() || Some(*seen) == self.outline_version
             }
-            // Without entries, nothing shows whether the reader saw a value that was deleted since.
-            Expected::Covered(seen) => {
-                !self.dots.is_empty() && self.dots.iter().all(|dot| seen.contains(*dot))
-            }
+            Expected::Covered(seen) => self.is_covered_by(seen),
         }
+    }
+
+    /// Without entries, nothing shows whether the reader saw a value that was deleted since.
+    fn is_covered_by(&self, seen: &Context) -> bool {
+        !self.dots.is_empty() && self.dots.iter().all(|dot| seen.contains(*dot))
     }
 }

@@ -4,20 +4,26 @@ use std::sync::Arc;
 
 use meridian_command::{Program, Transaction};
 use meridian_service::{KeyVersion, Outcome, RequestError, Results, TransactionOutcome};
-use meridian_types::{Epoch, RowKey, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, Hlc, RowKey, VnodeId};
 use meridian_wire::replica::encode_reply;
 
 use super::{Leadership, Led, Turn, Work, unreplicated};
 use crate::cluster::TableRef;
 use crate::command::{RowEdit, ValueCommand};
 use crate::coordinate::read_level;
-use crate::load::Load;
+use crate::load::{Budget, Load};
 use crate::read::RowReader;
-use crate::replica::{Attempt, Evaluated, Evaluator, Replica, needs_receipt};
+use crate::replica::{Attempt, Evaluated, Evaluator, FENCE_PASSED, Replica, needs_receipt};
 use crate::write::commit::Task;
 use crate::write::evaluate::{Mint, RowEvaluator};
 use crate::write::group::Group;
+use crate::write::plan::has_ordered_puts;
 use crate::write::scope::Scope;
+
+/// How far ahead a fence is, beyond twice the time that its command has already waited. It must outlast
+/// a probe, and until it has passed the blind puts of its key go to the leader.
+const LOCAL_FENCE_MS: u64 = 100;
+const GLOBAL_FENCE_MS: u64 = 1_000;
 
 /// Runs transactions as the leader of their vnode.
 pub(crate) struct LedWrites {
@@ -33,14 +39,47 @@ impl LedWrites {
     /// Evaluates a transaction at its place in the order, and waits for the level.
     pub(in crate::write) async fn write(
         &self,
+        scope: Scope<'_>,
+        task: Task<'_>,
+        transaction: &Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        loop {
+            match self.attempt(scope, task, transaction).await {
+                Err(error) if error == FENCE_PASSED => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// The fence of a write that depends on a key whose blind puts do not pass the leader.
+    fn fence(&self, budget: &Budget, task: Task<'_>, transaction: &Transaction) -> Option<Hlc> {
+        let command = task.strategy.command().filter(|it| it.action.writes())?;
+        let is_blind = command.is_blind_put() && transaction.watched.is_empty();
+        let (env, level) = (&self.rows.env, transaction.consistency);
+        let ahead = match level {
+            ConsistencyLevel::LocalQuorum => LOCAL_FENCE_MS,
+            _ => GLOBAL_FENCE_MS,
+        };
+        (has_ordered_puts(task.table, level) && !is_blind).then(|| {
+            let now = self.rows.store.lowest_stamp(env.wall()).millis();
+            Hlc::new(now.plus(ahead + 2 * budget.spent_ms(env.now())), 0)
+        })
+    }
+
+    async fn attempt(
+        &self,
         Scope { budget, origin, session }: Scope<'_>,
-        Task { table, vnode, strategy, .. }: Task<'_>,
+        task @ Task { table, vnode, strategy, .. }: Task<'_>,
         transaction: &Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
         let (keyspace, level) = (table.def.keyspace, transaction.consistency);
         let (command, mut edit) = (strategy.command().filter(|_| !table.is_typed()), None);
         if let Some(command) = command {
             edit = self.rows.edit_of(&budget, table, command).await?;
+        }
+        let fence = self.fence(&budget, task, transaction);
+        if let Some(edit) = &mut edit {
+            edit.not_after = fence;
         }
         // A version must come from the replica that will check it.
         if !transaction.read_only || transaction.with_versions || !transaction.watched.is_empty() {
@@ -72,6 +111,7 @@ impl LedWrites {
             transaction: Some(transaction),
             seen: seen.as_ref(),
             submission: origin.submission,
+            fence,
             ..Turn::new(table, vnode, level)
         };
         let Led { permit, evaluated, replication } =
@@ -98,16 +138,28 @@ impl LedWrites {
         if let Some((session, clock)) = session {
             session.note_transaction((keyspace, vnode), &group.writes, &clock, level);
         }
-        // A merge function may take long, so it runs outside the vnode's lock.
-        if let (Some(command), Ok(outcome)) = (command, &mut outcome)
-            && let Some(Results::Outcomes(outcomes)) = &mut outcome.results
+        if let (Some(command), Ok(outcome)) = (command, &mut outcome) {
+            self.merge_found(&budget, table, command, outcome).await?;
+        }
+        outcome
+    }
+
+    /// Merges the values of a get. That may take long, so it happens outside the vnode's lock.
+    async fn merge_found(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        command: &ValueCommand,
+        outcome: &mut TransactionOutcome,
+    ) -> Result<(), RequestError> {
+        if let Some(Results::Outcomes(outcomes)) = &mut outcome.results
             && let [Outcome::Got(got)] = &mut outcomes[..]
         {
             let stored = std::mem::take(&mut got.values);
             let merged = self.row_reader.merge_values(table, &command.key, stored);
-            got.values = self.row_reader.in_time(&budget, table, merged).await??;
+            got.values = self.row_reader.in_time(budget, table, merged).await??;
         }
-        outcome
+        Ok(())
     }
 
     /// Stores the receipt of a command that changed nothing. A vote would have done that.

@@ -13,11 +13,14 @@ use crate::env::{Env, Spawner, millis, spawner};
 use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
-use crate::replica::{EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, Voter, Votes};
+use crate::replica::{
+    AwaitedPuts, EarlierParts, Evaluator, Fences, Prefetch, Replica, ReplicaServer, Voter, Votes,
+};
 
 /// What a request waits for.
 enum Missing {
     Parts(EarlierParts),
+    Puts(AwaitedPuts),
     /// Writes that the caller has.
     Writes((KeyspaceId, VnodeId), Context),
 }
@@ -34,6 +37,7 @@ pub(crate) struct Follower {
     pub(crate) replica_server: Arc<ReplicaServer>,
     pub(crate) catch_up: Arc<CatchUp>,
     pub(crate) votes: Arc<Votes>,
+    pub(crate) fences: Arc<Fences>,
 }
 
 impl Follower {
@@ -66,6 +70,9 @@ impl Follower {
         let earlier = read.and_then(|(table, read)| {
             self.evaluator.parts_before((keyspace, vnode), (*table, read), class)
         });
+        let fenced = probe.fence.zip(trial.as_ref());
+        let puts = fenced
+            .and_then(|(fence, (table, it))| self.fences.raise(*table, it.keys.first()?, fence));
         let answer = move |this: &Arc<Self>| {
             let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {
                 // An unknown keyspace or vnode must not get an entry.
@@ -94,7 +101,8 @@ impl Follower {
         };
         let lacking = needs.filter(|needs| !self.store.clock(keyspace, vnode).has_all(needs));
         let writes = lacking.map(|needs| Missing::Writes((keyspace, vnode), needs));
-        match writes.or(earlier.map(Missing::Parts)) {
+        // A probe with a fence is that of a write, and needs nothing else.
+        match puts.map(Missing::Puts).or(writes).or(earlier.map(Missing::Parts)) {
             None => answer(self),
             Some(missing) => self.after(caller, missing, answer),
         }
@@ -115,6 +123,7 @@ impl Follower {
         self.spawn(move |this| async move {
             let (has_all, refusal) = match missing {
                 Missing::Parts(parts) => (parts.wait(until).await, Refusal::DeadlinePassed),
+                Missing::Puts(puts) => (puts.wait(until).await, Refusal::DeadlinePassed),
                 Missing::Writes((keyspace, vnode), wanted) => {
                     let reached = this.catch_up.reach(keyspace, vnode, &wanted, caller.node, until);
                     (reached.await, Refusal::Rebuilding)

@@ -9,7 +9,7 @@ use meridian_coordinator::leadership::{SlotHold, Submission, Term};
 use meridian_coordinator::stage::FinishRequest;
 use meridian_crdt::{Context, Dot, VnodeClock};
 use meridian_service::{KeyVersion, RequestError, TransactionOutcome};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, TableId, VnodeId, WriteId};
+use meridian_types::{ConsistencyLevel, Epoch, Hlc, Millis, TableId, VnodeId, WriteId};
 use tokio::sync::oneshot;
 
 use crate::cluster::TableRef;
@@ -45,6 +45,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) submission: Option<Submission>,
     /// Set for a part of a transaction across slots: until when it waits for held keys.
     pub(crate) stages_by: Option<Millis>,
+    /// The [fence](meridian_coordinator::key_fence) for the only key of the transaction.
+    pub(crate) fence: Option<Hlc>,
 }
 
 impl<'a> Turn<'a> {
@@ -59,6 +61,7 @@ impl<'a> Turn<'a> {
             seen: None,
             submission: None,
             stages_by: None,
+            fence: None,
         }
     }
 

@@ -25,7 +25,7 @@ use crate::coordinate::{Waiting, raised_read_error, read_level};
 use crate::env::Env;
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
-use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
+use crate::replica::{Attempt, Evaluated, Evaluator, Fences, Replica, Votes};
 use crate::write::group::Group;
 use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
 
@@ -58,6 +58,7 @@ pub(crate) struct Leadership {
     pub(crate) evaluator: Arc<Evaluator>,
     pub(crate) write_coordinator: Arc<WriteCoordinator>,
     pub(crate) votes: Arc<Votes>,
+    pub(crate) fences: Arc<Fences>,
     pub(crate) prober: Arc<Prober>,
     pub(crate) sequencer: Arc<Sequencer>,
 }
@@ -227,6 +228,12 @@ impl Leadership {
         if let Some(rows) = turn.transaction.and_then(load) {
             Box::pin(rows.wait_until(&self.env, budget.deadline())).await;
             self.load.check_step(budget, level)?;
+        }
+        if let Some((fence, key)) = turn.fence.zip(turn.transaction.and_then(|it| it.keys.first()))
+            && let Some(puts) = self.fences.raise(turn.table.def.id, key, fence)
+            && !Box::pin(puts.wait(budget.deadline())).await
+        {
+            return Err(RequestError::Timeout { level, acks: Vec::new(), write: false });
         }
         let raised = |error| raised_read_error(read_level(level), read_at, error);
         let mut permit = self.plan(turn, ordering).map_err(raised)?;

@@ -11,6 +11,7 @@ use meridian_crdt::{Context, VnodeClock};
 use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Epoch, Mutation, NodeId, ReadClass, VnodeId, broken};
+use meridian_wire::replica::KEY_FENCES;
 
 use super::job::{EarlierAttempts, LeaderPermit, Ordering, Turn, command_of, refused};
 use super::probing::Probing;
@@ -144,7 +145,7 @@ impl Prober {
     async fn probe(
         self: &Arc<Self>,
         budget: &Budget,
-        &Turn { table, vnode, level, read_at, transaction, .. }: &Turn<'_>,
+        &Turn { table, vnode, level, read_at, transaction, fence, .. }: &Turn<'_>,
         permit: &LeaderPermit,
         asks_all: bool,
     ) -> Result<Option<Vec<(NodeId, ProbeReply)>>, RequestError> {
@@ -154,6 +155,7 @@ impl Prober {
             command: command
                 .and_then(|it| Some((table.def.id, it.keys.first()?.clone(), it.write_id?))),
             trial: transaction.and_then(|it| trial_of(table, it)),
+            fence: fence.filter(|_| self.cluster.all_speak(KEY_FENCES)),
             ..Probe::new(permit.place, ReadClass::of(read_at), permit.epoch)
         };
         let takes_over =

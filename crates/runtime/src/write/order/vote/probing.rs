@@ -61,8 +61,9 @@ impl Probing {
             }
             let term = self.probe.term.filter(|_| self.prober.is_voter(node));
             let mut probe = Probe { epoch, term, ..self.probe.clone() };
-            // Only the voters report on the command.
+            // Only the voters report on the command, and fence its key.
             probe.command = probe.command.filter(|_| term.is_some());
+            probe.fence = probe.fence.filter(|_| term.is_some());
             let request = ReplicaRequest::Probe(probe);
             let left = self.deadline.since(env.now());
             let message = encode_by(call, Some(self.trace), left, PeerBody::Request(request));

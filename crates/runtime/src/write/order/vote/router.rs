@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use meridian_coordinator::key_fence::OrderCheck;
 use meridian_coordinator::leaders;
 use meridian_coordinator::leadership::{Electorate, Retry, Submission};
 use meridian_coordinator::offer::{Witnesses, WriteAttempt};
@@ -135,6 +136,17 @@ impl LeaderRouter {
         self.cluster.topology().dc_of(node).unwrap_or(self.env.dc())
     }
 
+    /// Tells whether a minter and a witness are a majority in this datacenter, on which the order of
+    /// blind puts relies. While a vnode moves, they are one only if both stay.
+    pub(crate) fn decides(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+    ) -> impl Fn(NodeId, NodeId) -> bool + use<> {
+        let electorate = self.electorate(table, vnode, self.env.id());
+        move |minter, witness| electorate.is_majority(|node| node == minter || node == witness)
+    }
+
     /// An attempt at a plain write, if it can have witnesses. Those of a forwarded one must be able to
     /// do without its minter.
     pub(crate) fn write_attempt(
@@ -170,7 +182,14 @@ impl LeaderRouter {
             false => electorate.is_majority(|node| witnesses.iter().any(|it| it.node == node)),
         };
         let suffice = suffice && !electorate.is_majority(|it| it == minter);
-        suffice.then(|| WriteAttempt { coordinator, minter, sent: self.next_sent(), witnesses })
+        let check = OrderCheck::None;
+        suffice.then(|| WriteAttempt {
+            coordinator,
+            minter,
+            sent: self.next_sent(),
+            witnesses,
+            check,
+        })
     }
 
     /// A time above that of every earlier submission of this node.

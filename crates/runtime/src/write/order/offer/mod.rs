@@ -1,10 +1,13 @@
 //! The coordinator's and the minter's side of a plain write that can be retried
 //! ([`meridian_coordinator::offer`]).
 
+mod outranked;
+
 use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::dedup::{Holders, Lookup, Pledge, Report, Verdict};
+use meridian_coordinator::key_fence::OrderCheck;
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
 };
@@ -17,6 +20,8 @@ use meridian_types::{
     ConsistencyLevel, Epoch, Millis, Mutation, NodeId, ReadClass, RowKey, WriteId, broken, guarded,
 };
 
+pub(super) use self::outranked::OUTRANKED;
+use self::outranked::Outranked;
 use super::rivals::{self, Search};
 use super::vote::undecided;
 use crate::cluster::{ClusterView, TableRef};
@@ -25,7 +30,7 @@ use crate::env::{Env, Spawner, spawner};
 use crate::load::{Budget, Load};
 use crate::net::{Call, Rpc};
 use crate::paxos::LayoutChain;
-use crate::replica::{Replica, Witness, WriteClaim};
+use crate::replica::{Fences, OpenPut, Replica, Witness, WriteClaim};
 use crate::write::group::{Deltas, Group};
 use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
 
@@ -34,6 +39,19 @@ const SETTLE_PAUSE_MS: u64 = 500;
 
 /// How often a write checks whether an earlier copy of it is settled, in milliseconds.
 const COPY_PAUSE_MS: u64 = 5;
+
+/// A write to be offered.
+pub(super) struct OfferedPut<'a> {
+    pub(super) table: &'a TableRef,
+    pub(super) row: RowKey,
+    pub(super) write: LocalWrite,
+    pub(super) level: ConsistencyLevel,
+    pub(super) attempt: WriteAttempt,
+    /// Set if the write has an ID.
+    pub(super) claim: Option<WriteClaim>,
+    /// Set if the witnesses must order it.
+    pub(super) open: Option<OpenPut>,
+}
 
 /// A delta whose dot this replica holds without having stored it. It ends accepted or abandoned.
 pub(crate) struct Offer {
@@ -47,6 +65,8 @@ pub(crate) struct Offer {
     /// What the client learns if none does.
     failure: Failure,
     claim: Option<WriteClaim>,
+    open: Option<OpenPut>,
+    outranked: Outranked,
 }
 
 impl Offer {
@@ -54,9 +74,8 @@ impl Offer {
         &self.witnesses
     }
 
-    pub(crate) fn request(&self, delta: Delta) -> ReplicaRequest {
-        debug_assert_eq!(delta.entry.dot, self.write.delta.entry.dot, "an offer has one dot");
-        let (row, write_id) = (self.write.row.clone(), self.write.write_id);
+    pub(crate) fn request(&self) -> ReplicaRequest {
+        let NamedWrite { row, delta, write_id } = self.write.clone();
         let (reply_to, epoch, forward_to) = (self.offers.env.id(), self.epoch, Vec::new());
         let write = WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch };
         ReplicaRequest::Offer(Box::new((write, self.attempt.clone())))
@@ -72,15 +91,24 @@ impl Offer {
             PutEvent::NodeDown { node } | PutEvent::SendRefused { to: node } => node,
             _ => return false,
         };
+        self.outranked.is_final |= self.witnesses.contains(node);
         self.witnesses.retain(|it| it != node);
         self.witnesses.is_empty()
     }
 
     /// Leaves the held dot to a task that settles it.
-    pub(in crate::write) fn abandon(self: Box<Self>) -> Failure {
-        let (offers, failure) = (Arc::clone(&self.offers), self.failure.clone());
+    pub(in crate::write) fn abandon(mut self: Box<Self>) -> RequestError {
+        let (offers, RowKey { keyspace, vnode, .. }) = (Arc::clone(&self.offers), &self.write.row);
+        let refusers = std::mem::take(&mut self.outranked).by;
+        let error = match refusers.is_empty() {
+            true => offers.layout_chain.error_of((*keyspace, *vnode), self.failure.clone()),
+            false => OUTRANKED,
+        };
+        // Their refusal is final, so they need not withdraw it.
+        self.attempt.witnesses.retain(|it| !refusers.contains(&it.node));
+        self.open = None;
         offers.spawn(|this| async move { this.settle(&self).await });
-        failure
+        error
     }
 
     /// Stores what a witness has: this delta, with which `put` continues, or that of another attempt.
@@ -112,6 +140,8 @@ impl Offer {
             Ok(commit) => return writes.step_when_committed(put, PutEvent::Minted(delta), &commit),
             Err(refusal) => self.failure.cause = Cause::Refused { node: env.id(), refusal },
         }
+        // A witness has stored it, so the leader must not write it again.
+        self.outranked.by.clear();
         writes.end_offer(put, self.abandon());
     }
 }
@@ -156,6 +186,7 @@ pub(crate) struct Offers {
     pub(crate) load: Arc<Load>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) witness: Arc<Witness>,
+    pub(crate) fences: Arc<Fences>,
     pub(crate) layout_chain: Arc<LayoutChain>,
     pub(crate) writes: Arc<WriteCoordinator>,
 }
@@ -207,12 +238,10 @@ impl Offers {
     }
 
     /// Mints a write, but stores it here only once a witness has it.
-    pub(crate) async fn put_row(
+    pub(super) async fn put_row(
         self: &Arc<Self>,
         budget: &Budget,
-        (table, row): (&TableRef, RowKey),
-        (write, level): (LocalWrite, ConsistencyLevel),
-        (attempt, claim): (&WriteAttempt, WriteClaim),
+        OfferedPut { table, row, write, level, mut attempt, claim, open }: OfferedPut<'_>,
     ) -> Result<Waiting<PutAnswer>, RequestError> {
         self.replica.check_writable()?;
         let (mut call, now) = (budget.left(self.env.now()), self.env.wall());
@@ -221,29 +250,32 @@ impl Offers {
         let minted = self.store.offer(&row, LocalWrite { epoch: Some(epoch), ..write }, now);
         let minted = minted.map_err(|error| self.replica.request_error(&error, level))?;
         self.load.note_stored(table);
-        let id = claim.id();
-        let write = NamedWrite { row, delta: minted.delta, write_id: Some(id) };
+        let id = claim.as_ref().map(WriteClaim::id);
+        let write = NamedWrite { row, delta: minted.delta, write_id: id };
         if minted.retried {
             let stored = LocalState::Stored { plan, commit: minted.commit };
             return Ok(self.writes.replicate(&call, Deltas::of_row(write), stored).answer);
         }
+        attempt.check = if open.is_some() { OrderCheck::FenceAndValue } else { OrderCheck::None };
         let named = attempt.witnesses.iter().map(|it| it.node);
+        let witnesses =
+            named.filter(|node| plan.replicas.iter().any(|it| it.node == *node)).collect();
         let mut offer = Box::new(Offer {
             offers: Arc::clone(self),
             write: write.clone(),
-            attempt: attempt.clone(),
+            attempt,
             epoch,
             call,
-            witnesses: named
-                .filter(|node| plan.replicas.iter().any(|it| it.node == *node))
-                .collect(),
+            witnesses,
             failure: Failure {
                 level,
                 write: true,
                 cause: Cause::Silence,
                 tally: plan.tally.clone(),
             },
-            claim: Some(claim),
+            claim,
+            open,
+            outranked: Outranked::default(),
         });
         if let Some(inquiry) = self.choose_witnesses(&mut offer, id, now) {
             offer = match Box::pin(self.confirm_new(offer, &write, inquiry)).await? {
@@ -261,6 +293,7 @@ impl Offers {
         let answer = answer.written(level).await;
         // If another attempt has been stored instead, its delta is brought to the level.
         if answer.is_err()
+            && let Some(id) = id
             && let call = budget.left(self.env.now())
             && let Some(delta) =
                 self.store.rival_delta(&write.row, &write.delta, id, self.env.wall())
@@ -276,11 +309,16 @@ impl Offers {
     /// The first witness to accept an offer decides it, so its denial and this replica's must make
     /// the write new. If they may not, it returns whom to ask first: among four or more replicas,
     /// while the vnode moves, or if this replica or every witness is rebuilding.
-    fn choose_witnesses(&self, offer: &mut Offer, id: WriteId, now: Millis) -> Option<Inquiry> {
-        if id.is_internal() {
+    fn choose_witnesses(
+        &self,
+        offer: &mut Offer,
+        id: Option<WriteId>,
+        now: Millis,
+    ) -> Option<Inquiry> {
+        let Some(id) = id.filter(|id| !id.is_internal()) else {
             let nobody = || Inquiry { holders: Holders::any_of([]), needs_pledges: false };
             return offer.witnesses.is_empty().then(nobody);
-        }
+        };
         let (me, RowKey { keyspace, vnode, .. }) = (self.env.id(), &offer.write.row);
         let is_intact =
             |node| !self.cluster.peers().is_doubtful(node, *keyspace, *vnode, ReadClass::Local);
