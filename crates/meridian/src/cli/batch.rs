@@ -112,8 +112,8 @@ impl BatchArgs {
     }
 
     fn put_item(&self, write: &BatchWrite) -> Result<PutItem, Failure> {
-        let context =
-            show::parse_context(&write.context).map_err(|why| self.invalid(write.line, why))?;
+        let context = (!write.context.is_empty()).then(|| show::parse_context(&write.context));
+        let context = context.transpose().map_err(|why| self.invalid(write.line, why))?;
         let expiry = match write.lifetime {
             Lifetime::TableDefault => Expiry::TableDefault,
             Lifetime::Unlimited => Expiry::Never,

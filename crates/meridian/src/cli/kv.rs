@@ -6,12 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use meridian_crdt::ContextToken;
 use meridian_evaluator::sibling_numbers;
 use meridian_server::DoorLimits;
 use meridian_service::{
     Condition, Delete, Expiry, Get, GetOutcome, Mistyped, Outcome, Precondition, Put, PutItem,
     PutOutcome, ReadValue, Request, RequestError, ValueVersion,
 };
+use meridian_types::ConsistencyLevel::{LocalSerial, Serial};
 use meridian_types::{Millis, TableName, WriteId};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
@@ -49,9 +51,9 @@ pub(super) struct PutArgs {
     /// Value to write; `-` reads it from standard input.
     value: String,
     /// Causal context printed by `get`; the write replaces exactly the values that were read.
-    /// Without it, a write to a siblings table adds a sibling.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    context: String,
+    /// Without it, a write to a siblings table adds a sibling. On other tables it is a condition.
+    #[arg(long)]
+    context: Option<String>,
     /// Read the key at the same consistency level first, and replace the values found.
     #[arg(long, conflicts_with = "context")]
     replace: bool,
@@ -81,9 +83,10 @@ pub(super) struct DelArgs {
     table: TableName,
     /// Row key.
     key: String,
-    /// Causal context printed by `get`; delete only the values that were read.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    context: String,
+    /// Causal context printed by `get`; delete only the values that were read. On a table without
+    /// siblings it is a condition.
+    #[arg(long)]
+    context: Option<String>,
     /// Delete the value only if it has this version, from `get --json`. Repeat for each sibling.
     #[arg(long, value_name = "VERSION")]
     if_version: Vec<ValueVersion>,
@@ -216,9 +219,12 @@ pub(super) async fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
     };
     let session = args.connect.open_in(&args.session).await?;
     let context = if args.replace {
-        session.ask(get_of(&args.table, &args.key, &args.level), got).await?.context
+        let read = session.ask(get_of(&args.table, &args.key, &args.level), got).await?;
+        // Without siblings a put replaces anyway, and a context would let another writer stop it.
+        let is_serial = matches!(args.level.consistency, Serial | LocalSerial);
+        read.context.filter(|it| is_serial || ContextToken::split_version(it).is_none())
     } else {
-        show::parse_context(&args.context)?
+        args.context.as_deref().map(show::parse_context).transpose()?
     };
     let item = PutItem {
         key: Bytes::from(args.key.clone()),
@@ -260,7 +266,7 @@ pub(super) async fn del(args: &DelArgs, output: Output) -> Result<(), Failure> {
     let session = args.connect.open_in(&args.session).await?;
     let (table, consistency) = (args.table.clone(), args.level.consistency);
     let (key, write_id) = (Bytes::from(args.key.clone()), Some(new_write_id()));
-    let context = show::parse_context(&args.context)?;
+    let context = args.context.as_deref().map(show::parse_context).transpose()?;
     let deleted = if args.if_version.is_empty() {
         let delete = Delete { table, key, context, write_id, consistency, report_existed: true };
         session.ask(Request::Delete(delete), written).await?
@@ -279,7 +285,7 @@ pub(super) async fn del(args: &DelArgs, output: Output) -> Result<(), Failure> {
     output.answer(&written_json(&deleted), said)
 }
 
-/// Why a write with a version, or with a context at a serial level, was refused.
+/// Why a write with a version, or with a context as its condition, was refused.
 fn written_since(key: impl std::fmt::Display) -> String {
     format!("nothing was written: `{key}` has changed since it was read")
 }

@@ -56,15 +56,16 @@ pub(crate) fn context(sealed: &Bytes) -> String {
     URL_SAFE_NO_PAD.encode(sealed)
 }
 
-/// A context as it was printed. An empty one, or `null` (of a key that was read without), is none.
-pub(crate) fn parse_context(text: &str) -> Result<Option<Bytes>, Failure> {
+/// A context as it was printed. A script that failed to get one must not write without it.
+pub(crate) fn parse_context(text: &str) -> Result<Bytes, Failure> {
+    let invalid = |why: &dyn std::fmt::Display| {
+        Failure::No(format!("invalid context ({why}); pass the one printed by `meridian get`"))
+    };
     if text.is_empty() || text == "null" {
-        return Ok(None);
+        return Err(invalid(&"it is empty or `null`"));
     }
-    let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|error| {
-        Failure::No(format!("invalid context ({error}); pass the one printed by `meridian get`"))
-    })?;
-    Ok(Some(Bytes::from(bytes)))
+    let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('='));
+    bytes.map(Bytes::from).map_err(|error| invalid(&error))
 }
 
 /// `2026-11-22T21:00:00.123Z`, or the number for a time beyond the calendar's last year.
@@ -112,9 +113,9 @@ mod tests {
     #[test]
     fn contexts_read_back_as_they_were_printed() {
         let sealed = Bytes::from_static(b"\x00\xfe\xff sealed");
-        assert_eq!(parse_context(&context(&sealed)).unwrap(), Some(sealed));
-        assert_eq!(parse_context("").unwrap(), None);
-        assert_eq!(parse_context("null").unwrap(), None);
-        assert!(parse_context("no context!").is_err());
+        assert_eq!(parse_context(&context(&sealed)).unwrap(), sealed);
+        for invalid in ["", "null", "no context!"] {
+            assert!(parse_context(invalid).is_err(), "{invalid}");
+        }
     }
 }

@@ -121,7 +121,7 @@ impl Write {
             Some("present") => write.condition(Condition::Present),
             Some(_) => bail!("`condition` must be `absent` or `present`"),
         };
-        let context = show::parse_context(&self.context.unwrap_or_default());
+        let context = self.context.as_deref().map(show::parse_context).transpose();
         let write = write.context(context.map_err(|why| anyhow!("{why}"))?);
         Ok((self.if_version.into_iter().fold(write, ItemWrite::if_version), bounds))
     }

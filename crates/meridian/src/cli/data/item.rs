@@ -87,7 +87,7 @@ struct Replacing {
 
 impl Replacing {
     fn add_to(&self, write: ItemWrite) -> Result<ItemWrite, Failure> {
-        let context = show::parse_context(self.context.as_deref().unwrap_or_default())?;
+        let context = self.context.as_deref().map(show::parse_context).transpose()?;
         Ok(self.if_version.iter().fold(write.context(context), ItemWrite::if_version))
     }
 }

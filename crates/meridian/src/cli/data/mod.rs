@@ -63,7 +63,7 @@ struct PageArgs {
 }
 
 fn cursor(text: &str) -> Result<Bytes, &'static str> {
-    show::parse_context(text).ok().flatten().ok_or("expected the cursor of the previous page")
+    show::parse_context(text).ok().ok_or("expected the cursor of the previous page")
 }
 
 /// Prints a page as `{property: [..], "next"}`, or as a table with one row for each sibling.
