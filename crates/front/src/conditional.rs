@@ -156,7 +156,8 @@ impl GuardedPut {
             }
         };
         match outcome {
-            Some(Outcome::Put(done)) => Ok(done.applied.then_some(done)),
+            // Where the version has held, only the client's own context can have refused the write.
+            Some(Outcome::Put(done)) => Ok((done.applied || version.is_some()).then_some(done)),
             Some(_) => Err(unexpected()),
             None => Ok(None),
         }

@@ -105,6 +105,7 @@ fn a_context_is_a_condition(key: &Key) -> Result<()> {
     let tea = context_of("PUT", &milk, "tea", 204)?;
     for old in [&absent, &milk] {
         key.expect("PUT", old, "jam", 412);
+        key.expect("PUT", &format!("{old}\r\nIf-None-Match: \"{:032}\"", 0), "jam", 412);
         key.expect("DELETE", old, "", 412);
     }
     key.expect("DELETE", &tea, "", 204);
