@@ -33,11 +33,13 @@ proptest! {
     #[test]
     fn offers_are_sent_packed_and_also_read_as_protobuf(write in strategies::write(), attempt in strategies::attempt()) {
         let named = PeerBody::Reply(ReplicaReply::Named(write.delta.clone()));
+        // The second offer of a put is rare, and has no packed form.
+        let is_packed = attempt.check != meridian_coordinator::key_fence::OrderCheck::Fence;
         let offer = PeerBody::Request(ReplicaRequest::Offer(Box::new((write, attempt))));
-        for body in [offer, named] {
+        for (body, is_packed) in [(offer, is_packed), (named, true)] {
             let message = PeerMessage { call: 7, trace: None, deadline_ms: None, body };
             let packed = message.encode_entry();
-            prop_assert_eq!(entry::protobuf_of(&packed), None);
+            prop_assert_eq!(entry::protobuf_of(&packed).is_none(), is_packed);
             let header = EntryHeader::of(&packed).unwrap().for_protobuf();
             let unpacked = Bytes::from([&header[..], &message.encode()].concat());
             prop_assert_eq!(&PeerMessage::decode(unpacked).unwrap(), &message);
