@@ -17,7 +17,8 @@ const SKEW_MS: u64 = 600_000;
 
 /// Incarnations of a cluster's nodes. Unlike its name or id, they differ in a cluster that was
 /// rebuilt from the same configuration. They include that of the oldest data directory that the
-/// cluster has had, so they overlap after all disks were replaced in turn. The prefix `KEYSPACE/` marks those of a keyspace's replicas.
+/// cluster has had, so they overlap after all disks were replaced in turn. The prefix `KEYSPACE/`
+/// marks those of a keyspace's replicas.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Incarnations(BTreeSet<String>);
 

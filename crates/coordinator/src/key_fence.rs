@@ -10,8 +10,8 @@
 //!    witness are a majority, so one of them has that write. The minter's clock follows its own rows,
 //!    and the witness refuses an offer below its value.
 //!
-//! After refusals by rule 2 alone, the minter takes a timestamp above the values of a majority, which
-//! satisfies that rule without another check. Any other refused put goes to the leader.
+//! If all witnesses refuse only for their later values, the minter takes a timestamp above those, which
+//! needs no second check of the values. Any other refused put goes to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,15 +20,15 @@ use meridian_types::{Hlc, Mutation, broken};
 /// The most fences that [`KeyFences`] keeps apart.
 const MAX_FENCES: usize = 512;
 
-/// The rules that a witness applies to an offer.
+/// What a witness compares the timestamp of an offer with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OrderCheck {
     /// The put needs no order.
     #[default]
     None,
-    /// Rule 1. The put is already above the values of a majority.
+    /// Only the key's fence. The put is already above the values of a majority.
     Fence,
-    /// Both rules.
+    /// The key's fence and its value.
     FenceAndValue,
 }
 
