@@ -51,12 +51,24 @@ impl Incarnations {
         self.is_known() && other.is_known() && !self.is_same_cluster(other)
     }
 
-    /// The keyspaces that both have, but without a common replica or with a new accepted loss.
+    /// The keyspaces that both have, but without a common replica, with a new accepted loss, or
+    /// because they were dropped and created again.
     pub(crate) fn replaced_keyspaces<'a>(&'a self, earlier: &'a Self) -> BTreeSet<&'a str> {
         let shared = &keyspaces(&self.0) & &keyspaces(&earlier.0);
         let losses = self.0.difference(&earlier.0).filter(|it| time_of_loss(it).is_some());
         let intact = &keyspaces(self.0.intersection(&earlier.0)) - &keyspaces(losses);
-        &shared - &intact
+        let is_recreated = |keyspace| {
+            let (ours, theirs) = (self.ids_of(keyspace), earlier.ids_of(keyspace));
+            !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs)
+        };
+        shared.into_iter().filter(|it| !intact.contains(it) || is_recreated(it)).collect()
+    }
+
+    /// The ids that a keyspace of this name has had. Older nodes report none.
+    fn ids_of(&self, keyspace: &str) -> BTreeSet<&str> {
+        let entries = self.0.iter().filter_map(|it| it.strip_prefix(keyspace)?.strip_prefix('/'));
+        // The id follows the two parts of an incarnation.
+        entries.filter_map(|it| it.splitn(3, '-').nth(2)).collect()
     }
 
     /// Whether all nodes differ from the earlier ones, or some keyspace has been replaced.

@@ -4,7 +4,7 @@
 //! backups inherit that. A prune does not count them against the predecessor's, and a restore does
 //! not choose between the two. Restoring the last state leaves a receipt, which ends this.
 //! A cluster also counts as a replacement when it has lost every replica of one keyspace, or an
-//! operator has accepted a loss in one.
+//! operator has accepted a loss in one, or has created it again.
 
 use std::time::SystemTime;
 

@@ -107,3 +107,25 @@ async fn a_keyspace_that_is_created_again_on_a_new_disk_is_a_replacement() -> Re
     assert_eq!(location.run(&create)?["predecessor"], good["id"]);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_that_is_created_again_on_its_old_disks_is_a_replacement() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let (location, node) = (Location::directory(folder.path()), &cluster.nodes()?[0]);
+    let address = format!("--address {}", node.grpc);
+    let create = || location.run(&format!("backup create {address}"));
+    cli(&cluster, "table create app.t --policy typed")?;
+    run(node, "SELECT app.t,SET k saved")?;
+    let good = create()?;
+
+    cli(&cluster, "keyspace drop app --yes")?;
+    cli(&cluster, "table create app.t --policy typed")?;
+    create()?;
+    assert_eq!(location.run("backup prune --keep 1")?["kept"][1], good["id"]);
+    let advice = format!("--backup {}", good["id"].as_str().unwrap());
+    location.refuses(&format!("restore {address}"), &advice)?;
+    location.run(&format!("restore {address} {advice}"))?;
+    assert_eq!(run(node, "SELECT app.t,GET k")?[1], "saved");
+    assert!(create()?["predecessor"].is_null());
+    Ok(())
+}
