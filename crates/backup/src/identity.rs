@@ -57,11 +57,14 @@ impl Incarnations {
         let shared = &keyspaces(&self.0) & &keyspaces(&earlier.0);
         let losses = self.0.difference(&earlier.0).filter(|it| time_of_loss(it).is_some());
         let intact = &keyspaces(self.0.intersection(&earlier.0)) - &keyspaces(losses);
-        let is_recreated = |keyspace| {
-            let (ours, theirs) = (self.ids_of(keyspace), earlier.ids_of(keyspace));
-            !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs)
-        };
-        shared.into_iter().filter(|it| !intact.contains(it) || is_recreated(it)).collect()
+        let is_replaced = |it: &&str| !intact.contains(it) || self.has_recreated(it, earlier);
+        shared.into_iter().filter(is_replaced).collect()
+    }
+
+    /// Whether the keyspace of this name is another one than it was.
+    pub(crate) fn has_recreated(&self, keyspace: &str, earlier: &Self) -> bool {
+        let (ours, theirs) = (self.ids_of(keyspace), earlier.ids_of(keyspace));
+        !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs)
     }
 
     /// The ids that a keyspace of this name has had. Older nodes report none.

@@ -9,11 +9,12 @@ use object_store::ObjectMeta;
 use serde::Serialize;
 
 use crate::error::Result;
+use crate::identity::Incarnations;
 use crate::lease::{Holder, Lease};
 use crate::manifest::{Folder, Manifest, Part, unix_millis};
 use crate::object::{Digest, OBJECTS};
 use crate::points::POINTS;
-use crate::replacement::{RECEIPTS, supersedes};
+use crate::replacement::{RECEIPTS, Receipt, supersedes};
 use crate::restore::CHECKPOINTS;
 use crate::temporary::Temporary;
 use crate::{BackupError, Job, Repository};
@@ -25,8 +26,8 @@ const AT_ONCE: usize = 16;
 ///
 /// The rules apply separately to the backups of each cluster and of each keyspace, and always keep
 /// the newest complete one, the one with the newest saved state, and the newest that read every
-/// node. The backups of a replacement do not count against those of a lost cluster until it has been
-/// restored.
+/// node. They also keep the last backup of a dropped keyspace. The backups of a replacement do not
+/// count against those of a lost cluster until it has been restored.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct PruneOptions {
@@ -137,6 +138,27 @@ struct Newer {
     is_whole: bool,
     /// The time of its last saved state.
     last_ms: u64,
+    keyspaces: BTreeSet<String>,
+    cluster: Incarnations,
+}
+
+/// Whether a backup has a keyspace that none of the newer ones has. One of the same name counts
+/// only if it is the same keyspace, or if it has been restored from this backup.
+fn is_last_of_keyspace(
+    manifest: &Manifest,
+    newer: &[&Newer],
+    receipts: &BTreeMap<String, Receipt>,
+) -> bool {
+    let cluster = manifest.cluster();
+    let is_restored = |name: &str| {
+        let mut own = receipts.iter().filter(|(file, _)| file.starts_with(&manifest.id));
+        own.any(|(_, it)| it.keyspace.as_deref().is_none_or(|it| it == name))
+    };
+    let continues = |newer: &Newer, name: &str| {
+        newer.keyspaces.contains(name)
+            && (is_restored(name) || !newer.cluster.has_recreated(name, &cluster))
+    };
+    manifest.keyspaces.keys().any(|name| !newer.iter().any(|it| continues(it, name)))
 }
 
 /// Decides which backups stay, and collects their objects.
@@ -149,6 +171,7 @@ async fn mark(
     if let Some(id) = options.remove.iter().find(|id| backups.iter().all(|(it, _)| it != *id)) {
         return Err(BackupError::Refused(format!("there is no backup {id}")));
     }
+    let receipts = repository.receipts().await?;
     job.begin("reading manifests", backups.len() as u64);
     let (mut pruned, mut needed, mut newer) = (Pruned::default(), BTreeSet::new(), BTreeMap::new());
     for (id, folder) in backups {
@@ -174,10 +197,17 @@ async fn mark(
         // A continuous backup goes on while later ones are taken.
         let has_newest_state = superseding().all(|it| it.last_ms < last_ms);
         let count = superseding().count();
-        let is_kept = folder == Folder::Complete && options.keeps(last_ms, count);
+        let is_last = is_last_of_keyspace(&manifest, &Vec::from_iter(superseding()), &receipts);
+        let is_kept = folder == Folder::Complete && (is_last || options.keeps(last_ms, count));
         let stays = count == 0 || has_newest_state || is_newest_whole || is_kept;
         if folder == Folder::Complete {
-            newer.push(Newer { predecessor: manifest.predecessor.clone(), is_whole, last_ms });
+            newer.push(Newer {
+                predecessor: manifest.predecessor.clone(),
+                is_whole,
+                last_ms,
+                keyspaces: manifest.keyspaces.keys().cloned().collect(),
+                cluster: manifest.cluster(),
+            });
         }
         if stays {
             collect_objects(repository, &manifest, &mut needed).await.map_err(advise)?;

@@ -6,6 +6,7 @@
 //! A cluster also counts as a replacement when it has lost every replica of one keyspace, or an
 //! operator has accepted a loss in one, or has created it again.
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use futures::TryStreamExt;
@@ -38,6 +39,18 @@ impl Repository {
     pub(crate) async fn write_receipt(&self, backup: &str, receipt: &Receipt) -> Result<()> {
         let file = format!("{RECEIPTS}/{backup}-{}", new_id(SystemTime::now())?);
         self.write_checked(&file, to_json(receipt)?.as_bytes()).await
+    }
+
+    /// The intact receipts by their names, which begin with the id of the restored backup.
+    pub(crate) async fn receipts(&self) -> Result<BTreeMap<String, Receipt>> {
+        let mut receipts = BTreeMap::new();
+        for file in self.list(RECEIPTS).try_collect::<Vec<_>>().await? {
+            let body = undamaged(self.read_checked(file.location.as_ref()).await)?.flatten();
+            if let Some(receipt) = body.and_then(|it| serde_json::from_slice(&it).ok()) {
+                receipts.insert(file.location.filename().unwrap_or_default().to_owned(), receipt);
+            }
+        }
+        Ok(receipts)
     }
 
     /// The id of a backup that has a later state of the same data than the restored one.
@@ -84,12 +97,8 @@ impl Repository {
         if ids.last().is_none_or(|oldest| supersedes(predecessor.as_deref(), oldest)) {
             return Ok(None);
         }
-        for file in self.list(RECEIPTS).try_collect::<Vec<_>>().await? {
-            let body = undamaged(self.read_checked(file.location.as_ref()).await)?.flatten();
-            if let Some(receipt) = body.and_then(|it| serde_json::from_slice::<Receipt>(&it).ok())
-                && covers(&receipt.keyspace)
-                && !cluster.is_replacement(&receipt.target)
-            {
+        for receipt in self.receipts().await?.into_values() {
+            if covers(&receipt.keyspace) && !cluster.is_replacement(&receipt.target) {
                 predecessor = predecessor.min(receipt.predecessor);
             }
         }

@@ -129,3 +129,27 @@ async fn a_keyspace_that_is_created_again_on_its_old_disks_is_a_replacement() ->
     assert!(create()?["predecessor"].is_null());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prune_keeps_the_last_backup_of_a_dropped_keyspace() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let (location, node) = (Location::directory(folder.path()), &cluster.nodes()?[0]);
+    let address = format!("--address {}", node.grpc);
+    let create = || location.run(&format!("backup create {address}"));
+    let keeps = |backup: &serde_json::Value| -> Result<bool> {
+        create()?;
+        Ok(location.run("backup prune --keep 1")?["kept"][1] == backup["id"])
+    };
+    cli(&cluster, "table create app.t --policy typed")?;
+    run(node, "SELECT app.t,SET k saved")?;
+    let good = create()?;
+
+    cli(&cluster, "keyspace drop app --yes")?;
+    assert!(keeps(&good)?);
+    cli(&cluster, "table create app.t --policy typed")?;
+    assert!(keeps(&good)? && keeps(&good)?);
+    location.run(&format!("restore {address} --backup {}", good["id"].as_str().unwrap()))?;
+    assert_eq!(run(node, "SELECT app.t,GET k")?[1], "saved");
+    assert!(!keeps(&good)?);
+    Ok(())
+}
