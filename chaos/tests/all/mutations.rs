@@ -222,7 +222,7 @@ caught! {
     }
     aimed straddles {
         FoldUnsettled by Merges within 15, first 1;
-        KeepSupersededFold by Merges within 15, first 3;
+        KeepSupersededFold by Merges within 15, first 1;
     }
     aimed synced {
         AckBeforeSettled by Acknowledged within 5, first 1;

@@ -86,13 +86,13 @@ mod vnode;
 mod watch;
 mod write;
 
-pub use cache::member_selection::Members;
 pub use collections::cache_build::Counted;
 pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite, StagedFor};
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
 pub use format::index_range::{IndexBound, IndexRange};
 pub use format::key::PagePosition;
 pub use format::term::IndexTerm;
+pub use gc::histories::{AgedPage, AgedRow, AgedSearch};
 pub use gc::pass::{Collected, Collecting};
 pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::typed::{Reclaimed, Reclaiming};

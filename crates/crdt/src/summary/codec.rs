@@ -21,7 +21,7 @@ impl Summary {
         put_optional(&mut out, self.replaced.as_ref(), |out, it| put_bytes(out, &it.to_bytes()));
         put_u64(&mut out, self.extent.values as u64);
         put_u64(&mut out, self.extent.bytes as u64);
-        put_time(&mut out, self.extent.share_written);
+        put_time(&mut out, None);
         put_u64(&mut out, self.ends.len() as u64);
         for entry in self.ends.iter().cloned() {
             put_bytes(&mut out, &Delta { entry, context: Context::default() }.to_bytes());
@@ -51,8 +51,8 @@ impl Summary {
         let digest =
             u128::from(reader.fixed_u64(WHAT)?) << 64 | u128::from(reader.fixed_u64(WHAT)?);
         let (seen, writes, replaced) = (dots(reader)?, dots(reader)?, optional(reader, dots)?);
-        let extent =
-            Extent { values: size(reader)?, bytes: size(reader)?, share_written: time(reader)? };
+        let extent = Extent { values: size(reader)?, bytes: size(reader)? };
+        let _unused = time(reader)?;
         let end = |reader: &mut Reader<'_>| {
             let Delta { entry, context } = Delta::from_bytes(&reader.shared_bytes(bytes, WHAT)?)?;
             if context.is_empty() { Ok(entry) } else { Err(reader.invalid(WHAT)) }

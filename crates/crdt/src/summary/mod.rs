@@ -20,9 +20,6 @@ use crate::write_contexts::{MAX_LINEAGE_RANGES, ranges, without_gaps};
 use crate::{Context, DotSet, Entry, Renewal, Row, RowVersion, later_deadline};
 pub use compare::Union;
 
-/// The writes of a row are due for a fold when one in so many has left the history.
-pub const DUE_SHARE: usize = 8;
-
 /// Stands for the entries that an outline leaves out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
@@ -56,44 +53,29 @@ struct MergedValue {
     dots: Bytes,
 }
 
-/// The number, size and age of a row's values.
+/// The number and size of a row's values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Extent {
     /// Their number.
     pub values: usize,
     /// Their total size.
     pub bytes: usize,
-    /// The time by which a [share](DUE_SHARE) of them had been written. It is not that of the oldest
-    /// value, which may be a fold. In an outline it can be earlier.
-    pub share_written: Option<Millis>,
 }
 
 impl Extent {
-    /// Measures values by their timestamps and sizes.
+    /// Measures values by their sizes.
     #[must_use]
-    pub fn of(values: impl Iterator<Item = (Hlc, usize)>) -> Self {
-        let mut bytes = 0;
-        let mut stamps = Vec::from_iter(values.map(|(stamp, size)| {
-            bytes += size;
-            stamp
-        }));
-        let (values, rank) = (stamps.len(), (stamps.len() / DUE_SHARE).max(1));
-        let share_written = (rank < values).then(|| stamps.select_nth_unstable(rank).1.millis());
-        Self { values, bytes, share_written }
+    pub fn of(sizes: impl Iterator<Item = usize>) -> Self {
+        sizes.fold(Self::default(), |sum, bytes| sum.and(Self { values: 1, bytes }))
     }
 
     fn of_entries<'e>(entries: impl Iterator<Item = &'e Entry>) -> Self {
         let values = entries.filter(|it| it.expires != Some(Renewal::EXPIRES));
-        Self::of(values.filter_map(|it| Some((it.stamp, it.value.as_ref()?.len()))))
+        Self::of(values.flat_map(|it| &it.value).map(Bytes::len))
     }
 
-    fn and(self, later: Self) -> Self {
-        Self {
-            values: self.values + later.values,
-            bytes: self.bytes + later.bytes,
-            share_written: self.share_written.or(later.share_written),
-        }
+    const fn and(self, later: Self) -> Self {
+        Self { values: self.values + later.values, bytes: self.bytes + later.bytes }
     }
 }
 

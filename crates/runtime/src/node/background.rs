@@ -32,6 +32,7 @@ impl Subsystems {
         tasks.spawn(scope, "hot keys", Arc::clone(&self.hot_spots).watch());
         tasks.spawn(scope, "merge modules", Arc::clone(&self.merger).fetch_missing_modules());
         tasks.spawn(scope, "summaries", Arc::clone(&self.summariser).run());
+        tasks.spawn(scope, "history", Arc::clone(&self.aging).run());
         tasks.spawn(scope, "import records", Arc::clone(&self.import_admin).run());
         tasks.spawn(scope, "batch completion", Arc::clone(&self.batches).finish());
         tasks.spawn(scope, "abandoned transactions", Arc::clone(&self.stager).resolve_abandoned());

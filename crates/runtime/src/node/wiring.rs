@@ -42,7 +42,7 @@ use crate::repair::{
 use crate::replica::{Evaluator, Fences, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
-    AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher,
+    Aging, AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher,
     DisplacedValues, Drain, Folder, Follower, HoldResolver, Homes, IntentCalls, Intents,
     LeaderRouter, Leadership, LedWrites, LoggedWrites, LongContexts, Offers, PartialContexts,
     PendingWrites, Planner, Prober, PutContexts, Receipts, ReplicatedParts, RequestPath,
@@ -115,6 +115,7 @@ pub(super) struct Subsystems {
     pub(super) hold_resolver: Arc<HoldResolver>,
     pub(super) merger: Arc<Merger>,
     pub(super) summariser: Arc<Summariser>,
+    pub(super) aging: Arc<Aging>,
     pub(super) import_admin: Arc<ImportAdmin>,
     pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
@@ -288,6 +289,7 @@ impl Subsystems {
         let row_reader = build!(RowReader { env store read_coordinator merger resolver folder;
             failures fetches });
         let summariser = build!(Summariser { env store replica merger folder });
+        let aging = build!(Aging { env store health cluster folder });
         let claims = build!(Claims { env proposer holds = hold_resolver });
         let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims
@@ -489,6 +491,7 @@ impl Subsystems {
             hold_resolver,
             merger,
             summariser,
+            aging,
             import_admin,
             l2,
             topology_changes,

@@ -390,7 +390,7 @@ impl RowReader {
 }
 
 fn extent_of(values: &[ReadValue]) -> Extent {
-    Extent::of(values.iter().map(|it| (it.stamp, it.value.len())))
+    Extent::of(values.iter().map(|it| it.value.len()))
 }
 
 /// The key lasts as long as its last sibling. Clients write this deadline back with the merged value,

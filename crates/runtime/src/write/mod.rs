@@ -72,7 +72,7 @@ pub(crate) use batch::{Batch, Mode, Replies, RequestPath};
 pub(crate) use commit::Committer;
 pub(crate) use drain::Drain;
 pub(crate) use evaluate::RowEvaluator;
-pub(crate) use folding::{Folder, Summariser};
+pub(crate) use folding::{Aging, Folder, Summariser};
 pub(crate) use group::Group;
 pub(crate) use long_contexts::LongContexts;
 pub(crate) use order::{

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use meridian_repair::message::RepairRequest;
-use meridian_service::{AtomicBatch, Batch, TableWrite, Touch};
+use meridian_service::{AtomicBatch, Batch, ChangeTable, TableChange, TableWrite, Touch};
 use meridian_types::ConsistencyLevel::{All, One};
-use meridian_types::OnMergeFault;
+use meridian_types::{OnMergeFault, TableEdit, TableMerge};
 use meridian_wire::operations::AlterTableSettingsRequest;
 
 use super::merging::{Table, texts};
@@ -76,6 +76,41 @@ fn a_quiet_key_is_folded_and_an_earlier_context_replaces_it() {
     table.put(2, "[21]", None);
     table.put(3, "[20]", before.context);
     assert_eq!(texts(&table.get_from(1).unwrap()), ["[20,21]"]);
+}
+
+#[test]
+fn the_history_of_an_unread_key_ends_on_time() {
+    let mut cluster = collecting();
+    let table = tags_with(&cluster, &[("history", "2m")]);
+    (0..2).for_each(|n| table.put(1, &list(n..n + 1), None));
+    cluster.world.pass(60_000);
+    table.put(2, "[2]", None);
+    let name = table.name;
+    (1..=3).for_each(|node| cluster.cut(NodeId(node), 2));
+    let table = Table { cluster: &cluster, name };
+    for (pause, values) in [(55_000, 3), (55_000, 2), (60_000, 1)] {
+        cluster.world.pass(pause);
+        assert_eq!(table.stored(), [values; 3]);
+    }
+    assert_eq!(texts(&table.get_from(3).unwrap()), [list(0..3)]);
+    cluster.world.pass(4 * QUIET_MS);
+    for store in cluster.nodes.values().map(|node| node.store()) {
+        let id = store.catalog().table(&table.name).unwrap().id;
+        assert_eq!(store.due_entries(id).unwrap().histories, 0);
+    }
+}
+
+#[test]
+fn siblings_from_before_a_table_had_its_lattice_are_folded() {
+    let cluster = collecting();
+    (0..2).for_each(|n| cluster.put(1, "key", &list(n..n + 1), All));
+    let merge = TableMerge { function: "union-json".into(), on_fault: OnMergeFault::Siblings };
+    let change = TableChange::Alter(vec![TableEdit::Merge(Some(merge))]);
+    let alter = ChangeTable { name: cities(), change, if_exists: false, force: false };
+    cluster.world.run(cluster.call(1, Request::ChangeTable(alter))).unwrap();
+    set(&cluster, &cities(), "history", "0");
+    cluster.world.pass(QUIET_MS);
+    assert_eq!(Table { cluster: &cluster, name: cities() }.stored(), [1; 3]);
 }
 
 #[test]

@@ -71,6 +71,7 @@ fn a_context_of_a_folded_key_still_replaces_what_a_power_cut_brings_back() {
     (0..10).for_each(|n| _ = Chain::new(&name).put(&cluster, &format!("[{n}]")));
     Table { cluster: &cluster, name: name.clone() }.get_from(1).unwrap();
     cluster.world.pass(60_000);
+    folding::set(&cluster, &name, "history", "1h");
     let mut ann = Chain::new(&name);
     let round = |ann: &mut Chain| {
         Chain::new(&name).put(&cluster, &format!("[{}]", cluster.world.wall().0));

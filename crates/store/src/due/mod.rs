@@ -1,9 +1,10 @@
-//! The durable index of the rows that need attention (ADR 0113). Collection, pulls and expiry events
-//! read it instead of the tables.
+//! The durable index of the rows that need attention (ADR 0113). Collection, pulls, folds and expiry
+//! events read it instead of the tables.
 //!
 //! INVARIANT: once a table's index is built, a snapshot that has a row has the entries that the row
 //! needs. An entry may outlive its reason, so every reader judges the row itself.
 
+pub(crate) mod history;
 pub(crate) mod needs;
 pub(crate) mod read;
 
@@ -18,10 +19,13 @@ use meridian_types::{Millis, TableId, VnodeId};
 use parking_lot::Mutex;
 
 use crate::error::StoreError;
-use crate::format::due::{Due, ROWS_TREE, START_KEY, Section, Slot, TIMES_TREE, unbuilt_key};
+use crate::format::due::{
+    Due, ROWS_TREE, START_KEY, Section, Slot, TIMES_TREE, folded_key, unbuilt_key,
+};
 use crate::format::{key, records};
 use crate::options::StoreOptions;
 use crate::tables::Tables;
+use crate::tables::table::Table;
 use crate::vnode::locks::Vnode;
 
 const MEMTABLE_BYTES: usize = 8 << 20;
@@ -82,13 +86,46 @@ impl DueIndex {
     /// Starts the builds of all tables anew, while the store takes no requests. The entries that
     /// are there stay, because a needless one is harmless.
     pub(crate) fn rebuild(&self) -> Result<(), StoreError> {
-        for table in stored_tables(&self.db) {
+        stored_tables(&self.db).try_for_each(|table| self.restart_build(table, WriteBatch::new()))
+    }
+
+    /// Starts the build of one table anew, and writes `batch` with that. No step of it may be running.
+    fn restart_build(&self, table: TableId, mut batch: WriteBatch) -> Result<(), StoreError> {
+        self.put_progress(&mut batch, table, Some(&Bytes::new()));
+        self.db.write(batch)?;
+        self.note_progress(table, Some(Bytes::new()));
+        Ok(())
+    }
+
+    /// Spares a new table with a merge function the build of [`Self::set_folded`].
+    pub(crate) fn note_if_empty(&self, table: &Table) -> Result<(), StoreError> {
+        let (key, all) = (folded_key(table.def.id), (Bound::Unbounded, Bound::Unbounded));
+        if table.def.options.merge.is_some()
+            && self.rows.get_latest(&key)?.is_none()
+            && table.tree.scan(all, &self.db.snapshot()).next().is_none()
+        {
             let mut batch = WriteBatch::new();
-            self.put_progress(&mut batch, table, Some(&Bytes::new()));
+            batch.put(&self.rows, key, b"");
             self.db.write(batch)?;
-            self.note_progress(table, Some(Bytes::new()));
         }
         Ok(())
+    }
+
+    /// Notes whether a table's writes are folded. The history entries of one that is not are
+    /// discarded, so its rows are read again when that changes. No step of a build may be running.
+    pub(crate) fn set_folded(&self, table: TableId, is_folded: bool) -> Result<(), StoreError> {
+        let (key, mut batch) = (folded_key(table), WriteBatch::new());
+        match (is_folded, self.rows.get_latest(&key)?.is_some()) {
+            (true, false) => {
+                batch.put(&self.rows, key, b"");
+                self.restart_build(table, batch)
+            }
+            (false, true) => {
+                batch.delete(&self.rows, key);
+                Ok(self.db.write(batch).map(drop)?)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The tables whose index is being built, and where each build continues.
@@ -168,7 +205,7 @@ pub(crate) fn schedule(vnode: &mut Vnode, slot: Slot, written: Option<Millis>) {
         Slot::Far { opens, .. } => schedule.far.note(opens),
         Slot::Near(second) => schedule.near.note(second),
         Slot::Counter(_) if is_retired => schedule.ask_for_pass(),
-        Slot::Counter(_) => {}
+        Slot::Counter(_) | Slot::History(_) => {}
         Slot::Sweep | Slot::Context | Slot::Waiting => schedule.note_waiting(written),
     });
 }

@@ -9,7 +9,7 @@ use meridian_crdt::{ConflictPolicy, DotSet, Entry, Renewal, Row};
 use meridian_types::{Hlc, Millis, Mutation, broken};
 use smallvec::SmallVec;
 
-use super::DueIndex;
+use super::{DueIndex, history};
 use crate::format::due::Slot;
 use crate::format::key::{is_head, subkey_of};
 use crate::tables::table::Table;
@@ -58,6 +58,7 @@ impl DueIndex {
         if !row.context().is_empty() {
             slots.push(Slot::Context);
         }
+        slots.extend(history::slot_of_row(table, stored, row));
         let new = deadlines(table, stored, row).into_iter();
         for deadline in new.filter(|it| before.deadlines.binary_search(it).is_err()) {
             let slot = self.slot_of(deadline, written(row).unwrap_or_default(), stored);

@@ -49,6 +49,11 @@ impl Span {
         Self::of_prefix(section, &section.prefix(table), None)
     }
 
+    /// The history entries of a table whose windows begin by `last`.
+    pub(crate) fn of_history(table: TableId, last: Millis) -> Self {
+        Self::of_table(Section::History, table).between(&[], &last.0.to_be_bytes())
+    }
+
     /// The entries of the rows in a range, in a section that is ordered by row.
     fn of_rows(section: Section, table: TableId, (first, end): KeyRange) -> Self {
         let mut span = Self::of_table(section, table);

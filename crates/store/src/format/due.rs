@@ -17,6 +17,7 @@ pub(crate) const TIMES_TREE: &str = "due1-times";
 /// Names the last start that maintained the index.
 pub(crate) const START_KEY: [u8; 1] = [0];
 const UNBUILT: u8 = 1;
+const FOLDED: u8 = 9;
 
 /// The width of a [`Slot::Near`].
 pub(crate) const NEAR_MS: u64 = 1_000;
@@ -38,11 +39,19 @@ pub(crate) enum Section {
     Sweep = 5,
     Context = 6,
     Waiting = 7,
+    History = 8,
 }
 
 impl Section {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Far, Self::Near, Self::Counter, Self::Sweep, Self::Context, Self::Waiting];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Far,
+        Self::Near,
+        Self::Counter,
+        Self::Sweep,
+        Self::Context,
+        Self::Waiting,
+        Self::History,
+    ];
     /// Those whose entries are in the order of their rows.
     pub(crate) const BY_ROW: [Self; 3] = [Self::Sweep, Self::Context, Self::Waiting];
 
@@ -71,6 +80,8 @@ pub(crate) enum Slot {
     Context,
     /// It has something that can go once the other replicas have it.
     Waiting,
+    /// It may have values to fold that were written in the window which begins at this time.
+    History(Millis),
 }
 
 impl Slot {
@@ -99,6 +110,7 @@ impl Slot {
             Self::Sweep => Section::Sweep,
             Self::Context => Section::Context,
             Self::Waiting => Section::Waiting,
+            Self::History(_) => Section::History,
         }
     }
 
@@ -132,6 +144,8 @@ impl Slot {
                 concat([prefix, group, &node.0.to_be_bytes(), &incarnation.0.to_be_bytes(), stored])
             }
             Self::Sweep | Self::Context | Self::Waiting => concat([prefix, stored]),
+            // Without a group, one seek finds all that is due in a table.
+            Self::History(start) => concat([prefix, &start.0.to_be_bytes(), stored]),
         }
     }
 }
@@ -152,7 +166,7 @@ impl Due {
         let section = Section::ALL.into_iter().find(|it| *it as u8 == tag);
         let section = section.ok_or_else(|| reader.invalid(WHAT))?;
         fixed_u32(&mut reader)?;
-        if !section.is_by_row() {
+        if !section.is_by_row() && section != Section::History {
             fixed_u32(&mut reader)?;
         }
         let slot = match section {
@@ -168,6 +182,7 @@ impl Due {
             Section::Sweep => Slot::Sweep,
             Section::Context => Slot::Context,
             Section::Waiting => Slot::Waiting,
+            Section::History => Slot::History(Millis(reader.fixed_u64(WHAT)?)),
         };
         if reader.remaining() < TOKEN_BYTES {
             return Err(reader.invalid(WHAT));
@@ -186,6 +201,11 @@ pub(crate) fn unbuilt_key(table: TableId) -> StoredKey {
     concat([&[UNBUILT], &table.0.to_be_bytes()])
 }
 
+/// The key of the record which says that a table's rows have, or are getting, their history entries.
+pub(crate) fn folded_key(table: TableId) -> StoredKey {
+    concat([&[FOLDED], &table.0.to_be_bytes()])
+}
+
 /// The table of an entry.
 pub(crate) fn table_of(key: &[u8]) -> Option<TableId> {
     Some(TableId(u32::from_be_bytes(*key.get(1..)?.first_chunk()?)))
@@ -202,7 +222,7 @@ mod tests {
     #[test]
     fn entries_keep_their_format_and_damaged_ones_are_refused() {
         let actor = Actor { node: NodeId(5), incarnation: Incarnation(6) };
-        let golden: [(Slot, &[u8]); 6] = [
+        let golden: [(Slot, &[u8]); 7] = [
             (
                 Slot::Far { opens: Millis(258), bits: 12 },
                 b"\x02\0\0\0\x07\0\0\0\x09\0\0\0\0\0\0\x01\x02\x0c",
@@ -212,6 +232,7 @@ mod tests {
             (Slot::Sweep, b"\x05\0\0\0\x07"),
             (Slot::Context, b"\x06\0\0\0\x07"),
             (Slot::Waiting, b"\x07\0\0\0\x07"),
+            (Slot::History(Millis(258)), b"\x08\0\0\0\x07\0\0\0\0\0\0\x01\x02"),
         ];
         let stored = Bytes::from_static(b"12345678");
         for (slot, prefix) in golden {
@@ -221,6 +242,7 @@ mod tests {
             assert_eq!(Due::from_key(key.clone()), Ok(Due { key, slot, stored: stored.clone() }));
         }
         assert_eq!(unbuilt_key(TableId(7))[..], b"\x01\0\0\0\x07"[..]);
+        assert_eq!(folded_key(TableId(7))[..], b"\x09\0\0\0\x07"[..]);
     }
 
     proptest! {

@@ -1,5 +1,6 @@
 //! Garbage collection of tombstones, expired values and the clock entries of ended incarnations.
 
+pub(crate) mod histories;
 mod judgement;
 pub(crate) mod pass;
 pub(crate) mod peer_reports;

@@ -246,7 +246,7 @@ impl<'a> Removal<'a> {
             Some(Slot::Sweep) => is_changed || is_unswept,
             Some(Slot::Context) => !after.context().is_empty(),
             Some(Slot::Waiting) => waits,
-            Some(Slot::Far { .. }) | None => false,
+            Some(Slot::Far { .. } | Slot::History(_)) | None => false,
         };
         let is_revisited = match slot {
             Some(Slot::Context) => false,

@@ -23,7 +23,12 @@ impl Store {
     /// # Errors
     /// Metadata or storage refuse. Nobody sees the new definitions then; joining again is harmless.
     pub fn join_catalog(&self, other: &Catalog) -> Result<bool, StoreError> {
-        self.owners.tables.join_catalog(other)
+        let has_changed = self.owners.tables.join_catalog(other)?;
+        for table in self.owners.tables.pinned_view().tables.values().filter(|_| has_changed) {
+            // A failure only costs a pass over the table later.
+            drop(self.owners.due.note_if_empty(table));
+        }
+        Ok(has_changed)
     }
 
     /// Whether a table existed and was dropped.

@@ -2,12 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
+use meridian_crdt::VnodeClock;
 use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
 use super::Store;
 use crate::due::read::Span;
 use crate::error::StoreError;
 use crate::format::due::Section;
+use crate::gc::histories::{AgedPage, AgedRow, AgedSearch, Histories};
 use crate::gc::tending::Tender;
 use crate::vnode::agenda::Work;
 
@@ -33,6 +35,8 @@ pub struct DueEntries {
     pub deadlines: u64,
     /// The entries that wait for the other replicas, or for a retirement.
     pub others: u64,
+    /// The entries that wait for the end of a history.
+    pub histories: u64,
 }
 
 impl Store {
@@ -49,6 +53,39 @@ impl Store {
     /// A row cannot be read, or the storage engine refuses writes. A later call repeats the step.
     pub fn tend_due_index(&self, now: Millis, rows: usize) -> Result<bool, StoreError> {
         Tender { refiler: self.refiler(), state: &mut self.owners.tending.lock() }.step(now, rows)
+    }
+
+    /// Notes whether a table's writes are folded. When that begins, its rows are indexed again.
+    ///
+    /// # Errors
+    /// The storage engine refuses writes.
+    pub fn set_folded(&self, table: TableId, is_folded: bool) -> Result<(), StoreError> {
+        let _between_steps = self.owners.tending.lock();
+        self.owners.engine.check_open()?;
+        self.owners.due.set_folded(table, is_folded)
+    }
+
+    /// A page of the rows in which several values may have left the history. It removes the entries
+    /// of the others.
+    ///
+    /// # Errors
+    /// A row cannot be read, or the storage engine refuses writes.
+    pub fn aged_rows(&self, search: &AgedSearch<'_>) -> Result<AgedPage, StoreError> {
+        Histories(self.refiler()).page(search)
+    }
+
+    /// Notes that a row has nothing left to fold among the writes in `examined`. With a `retry`, it
+    /// comes up again a history after that time.
+    ///
+    /// # Errors
+    /// As [`Self::aged_rows`].
+    pub fn pass_aged_row(
+        &self,
+        row: &AgedRow,
+        examined: &VnodeClock,
+        retry: Option<Millis>,
+    ) -> Result<(), StoreError> {
+        Histories(self.refiler()).pass(row, examined, retry)
     }
 
     /// The number of tables whose existing rows are still being added to the due index.
@@ -102,6 +139,7 @@ impl Store {
             for due in self.owners.due.scan(&Span::of_table(section, table), &snapshot) {
                 match due?.slot.time() {
                     Some(_) => counted.deadlines += 1,
+                    None if section == Section::History => counted.histories += 1,
                     None => counted.others += 1,
                 }
             }

@@ -336,7 +336,8 @@ fn store_blind(
     }
     table.summaries.follow(batch, &place.key, delta);
     let keeps_context = table.policy() != ConflictPolicy::Lww && !delta.context.is_empty();
-    if table.is_typed() || passes(&delta.entry) || keeps_context {
+    let is_merged = table.def.options.merge.is_some();
+    if table.is_typed() || is_merged || passes(&delta.entry) || keeps_context {
         let context = if keeps_context { delta.context.clone() } else { Context::default() };
         let row = Row::new([delta.entry.clone()], context);
         vnode.file_row(batch, (table, &place.key), &row, &Filed::default())?;

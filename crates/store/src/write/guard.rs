@@ -139,11 +139,16 @@ impl<'a> VnodeGuard<'a> {
         }
         // A row that had a deadline was counted then. A blind write knows only the recent entries.
         let is_new = |slot: &Slot| {
-            !matches!(slot, Slot::Counter(_)) && !due.has_recent((table.def.id, stored), *slot)
+            !matches!(slot, Slot::Counter(_) | Slot::History(_))
+                && !due.has_recent((table.def.id, stored), *slot)
         };
         if !before.has_deadline() && slots.iter().any(is_new) {
             due.added.fetch_add(1, Ordering::Relaxed);
         }
+        // All writes to a busy key share an entry.
+        slots.retain(|it| {
+            !(matches!(it, Slot::History(_)) && due.has_recent((table.def.id, stored), *it))
+        });
         if before.has_context && row.context().is_empty() {
             due.delete_context(batch, table.def.id, stored);
         }

@@ -138,8 +138,10 @@ impl Writer {
     /// Removes the due entries of a vnode whose rows in a table are gone. It locks for each batch.
     pub(crate) fn drop_due_entries(&self, table: &Table, id: VnodeId) -> Result<(), StoreError> {
         let (due, snapshot) = (self.due(), self.db.snapshot().uncached());
-        let spans = Section::ALL.map(|section| due.span(section, table.def.id, id));
-        let mut entries = spans.iter().flat_map(|span| due.scan(span, &snapshot)).peekable();
+        // History entries are in the order of time, and leave when theirs has come.
+        let sections = Section::ALL.into_iter().filter(|it| *it != Section::History);
+        let spans = sections.map(|section| due.span(section, table.def.id, id));
+        let mut entries = spans.flat_map(|span| due.scan(&span, &snapshot)).peekable();
         while entries.peek().is_some() {
             let mut batch = WriteBatch::new();
             for entry in entries.by_ref().take(DROPPED_ENTRIES) {

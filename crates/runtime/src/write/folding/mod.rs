@@ -1,8 +1,10 @@
-//! Folds the writes that leave the history of a lattice table: in the background, and before a write
-//! to a full row. Until then, summaries spare readers that history.
+//! Folds the writes that leave the history of a lattice table: when their time has passed (`aging`),
+//! when a row has too many, and before a write to a full row. Until then, summaries spare readers
+//! that history.
 //!
 //! Any replica may fold without coordination (`docs/internals/folding.md`).
 
+mod aging;
 mod compact;
 mod select;
 mod settle;
@@ -25,6 +27,7 @@ use meridian_types::{
     ConflictPolicy, ConsistencyLevel, Millis, Mutation, RowKey, RowName, TableId, broken, murmur3,
 };
 
+pub(crate) use self::aging::Aging;
 use self::select::{History, Values};
 use self::settle::Settlement;
 pub(crate) use self::summaries::Summariser;
@@ -51,9 +54,6 @@ const JITTER_MS: u64 = 4_000;
 
 /// How far a background fold may postpone the expiry of a write.
 const BACKGROUND_DELAY_MS: u64 = 1_000;
-
-/// A row gets a task if its writes leave the history within this time, because it may not be read again.
-const LOOKAHEAD_MS: u64 = 60_000;
 
 /// The most keys of one table with a task in a stripe. Others are found again by a later read or write.
 const MAX_TASKS: usize = 4_096 / STRIPES;
@@ -97,23 +97,20 @@ impl Folder {
         is_lattice(&self.env, &self.store, &table.def).then_some(function)
     }
 
-    /// What a table keeps at a time. Its history starts again with each change of its definition or
+    /// What a table keeps now. Its history starts again with each change of its definition or
     /// its function, so that a wrong version folds nothing by age before it can be rolled back.
-    fn history(&self, table: &TableRef, at: Millis) -> History {
+    fn history(&self, table: &TableRef) -> History {
         let (catalog, merge) = (self.store.catalog(), table.def.options.merge.as_ref());
         let active =
             merge.and_then(|it| catalog.function(&it.function)).map(|it| it.active.version);
         let changed = table.def.version.max(active.unwrap_or_default()).stamp.millis();
-        let since = Millis(at.0.saturating_sub(table.settings.history_ms(&table.def.options)));
+        let history_ms = table.settings.history_ms(&table.def.options);
+        let since = Millis(self.env.wall().0.saturating_sub(history_ms));
         History {
             since: (changed <= since).then_some(since),
             bytes: usize::try_from(table.settings.history_bytes()).unwrap_or(usize::MAX),
             overhead: select::WRITE_OVERHEAD,
         }
-    }
-
-    fn history_soon(&self, table: &TableRef) -> History {
-        self.history(table, self.env.wall().plus(LOOKAHEAD_MS))
     }
 
     /// Whether a row of a lattice, or its outline, shows that it needs no fold before a write.
@@ -135,7 +132,7 @@ impl Folder {
         extent: Extent,
     ) -> bool {
         Arc::clone(self).note_siblings(table, key, extent);
-        !self.history_soon(table).may_be_full(extent)
+        !self.history(table).may_be_full(extent)
     }
 
     /// The current definition of a row's table, if this node can fold the row.
@@ -262,14 +259,16 @@ impl Folder {
         delay: &mut u64,
     ) -> Option<()> {
         let table = self.table_of(name)?;
-        let coming = self.load(&table, name)?.1.leaving(&self.history_soon(&table), None)?;
+        // Writes that only age are left to `aging`, which folds a busy key less often.
+        let by_size = History { since: None, ..self.history(&table) };
+        self.load(&table, name)?.1.leaving(&by_size, None)?;
         let clock = self.store.clock(table.keyspace.def.id, name.vnode);
         let survey = self.surveyor.survey(&table, name.vnode, clock.dots()).await;
         // Writers do not wait for this fold. The store discards it if they fold an input first.
         let _one_at_a_time = self.merger.lock_folds(self.lattice(&table)?).await;
         let (mut row, before) = self.load(&table, name)?;
         let (now, replicas) = (self.env.wall(), table.keyspace.placement.replicas(name.vnode));
-        let history = self.history(&table, now);
+        let history = self.history(&table);
         // One replica is enough to hurry, and nothing settles while another is unreachable.
         let hurries = survey.is_some() && replicas.all().iter().min() == Some(&self.env.id());
         let pause = before.time_to_gain(SETTLE_BYTES, &history, now).filter(|_| hurries);
@@ -280,7 +279,7 @@ impl Folder {
             self.fold((&table, name), &mut row, leaving.as_slice(), Task::Background).await;
         // The merge may fail, or the deadlines may be too far apart.
         let is_unchanged = || self.load(&table, name).is_none_or(|it| it.1.dots() == before.dots());
-        let is_stuck = is_current && leaving == Some(coming) && is_unchanged();
+        let is_stuck = is_current && leaving == before.leaving(&history, None) && is_unchanged();
         let pause = pause.filter(|it| *it < SETTLE_MS);
         (!is_stuck).then(|| *delay = pause.map_or(*delay, |it| it.max(MIN_SETTLE_MS)))
     }
@@ -297,7 +296,7 @@ impl Folder {
         loop {
             let (mut row, values) = self.load(&table, name)?;
             Arc::clone(self).note_siblings(&table, &name.key, row.stored.row.extent());
-            let history = self.history(&table, self.env.wall());
+            let history = self.history(&table);
             let chosen =
                 values.overflow(replaced, &history, || self.surveyor.exchanged_until(&table));
             if chosen.is_empty() || attempts == ATTEMPTS {
@@ -411,9 +410,9 @@ fn hidden_of_item(store: &Store, name: &RowKey) -> Option<DotSet> {
 }
 
 impl SiblingObserver for Folder {
-    /// Schedules background folds for a row whose writes are leaving the history.
+    /// Schedules background folds for a row whose writes exceed the history's bytes.
     fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], extent: Extent) {
-        if extent.values < 2 || !self.history_soon(table).may_be_due(extent) {
+        if !self.history(table).may_overflow(extent) {
             return;
         }
         let name = self.store.row_key(&table.def, Bytes::copy_from_slice(key));

@@ -6,13 +6,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use meridian_crdt::summary::{DUE_SHARE, Extent};
+use meridian_crdt::summary::Extent;
 use meridian_crdt::typed::items;
 use meridian_crdt::{Context, Dot, DotSet, Row};
 use meridian_types::{Hlc, Millis};
-
-/// A row with fewer values starts no background folds by age.
-const MIN_VALUES: usize = 8;
 
 /// A background fold waits until one in so many of the leaving writes has settled. On a busy key, each
 /// replica's pass would otherwise make all replicas rewrite the row for the last second's writes.
@@ -66,11 +63,9 @@ impl History {
         self.since.is_some_and(|since| written <= since)
     }
 
-    /// Whether a row of this extent may need a background fold.
-    pub(super) fn may_be_due(&self, extent: Extent) -> bool {
+    /// Whether a row of this extent may hold more writes than the history has room for.
+    pub(super) const fn may_overflow(&self, extent: Extent) -> bool {
         extent.values > 1 && exceeds(self.cost(extent), self.bytes)
-            || extent.values >= MIN_VALUES
-                && extent.share_written.is_some_and(|written| self.has_ended(written))
     }
 
     /// Whether a row of this extent may need a fold before the next write.
@@ -115,17 +110,15 @@ impl Values {
         dots.into_iter().collect()
     }
 
-    /// The values that a background fold takes, as far as they are `settled`; nothing while too few
-    /// have left the history.
+    /// The values that a background fold takes, as far as they are `settled`.
     pub(super) fn leaving(&self, history: &History, settled: Option<&DotSet>) -> Option<Context> {
         let all = Vec::from_iter(&self.0);
         let aged = all.partition_point(|it| history.has_ended(it.stamp.millis()));
         let originals =
             |values: &[&Value]| values.iter().filter(|it| it.original.is_some()).count();
-        let (count, folds) = (originals(&all), all.len() - originals(&all));
+        let folds = all.len() - originals(&all);
         let is_due = exceeds(cost(&all, history), history.bytes)
-            || all.len() >= MIN_VALUES && originals(&all[..aged]) >= (count / DUE_SHARE).max(1)
-            || all[..aged].iter().any(|it| it.is_fold && it.original.is_some())
+            || originals(&all[..aged]) > 0
             // Those of two replicas can each hold a part of a document, and only the whole can be compacted.
             || folds > 1 && history.since.is_some();
         let end = aged.max(beyond_bytes(&all, history));
@@ -261,8 +254,8 @@ mod tests {
     #[test]
     fn writes_leave_the_history_by_age_or_by_bytes_once_they_are_settled() {
         let leaving = |writes, history| row(writes, 0).leaving(&history, None);
-        assert_eq!(leaving(7, history(Some(7), 100)), None, "too few");
-        assert_eq!(leaving(80, history(Some(9), 100)), None, "too small a share");
+        assert_eq!(leaving(2, history(Some(1), 100)), None, "one value is no fold");
+        assert_eq!(leaving(2, history(Some(2), 100)), Some(dots(1..=2)));
         assert_eq!(leaving(80, history(Some(10), 100)), Some(dots(1..=10)));
         assert_eq!(leaving(30, history(None, 20)), None);
         assert_eq!(leaving(31, history(None, 20)), Some(dots(1..=11)));

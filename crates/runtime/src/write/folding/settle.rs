@@ -34,6 +34,11 @@ impl Settlement {
         &self.settled
     }
 
+    /// The writes that had settled by the last survey.
+    pub(super) const fn settled(&self) -> &DotSet {
+        &self.settled
+    }
+
     fn check(&mut self, own: &DotSet) {
         if let Some(arrived) = self.awaited.take_if(|it| it.anywhere.is_subset(own)) {
             self.settled = arrived.everywhere;
