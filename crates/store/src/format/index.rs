@@ -34,9 +34,24 @@ pub(crate) const MARKS: &[u8] = &[u8::MAX];
 /// The ID in the mark of a row that no function has merged since it was written.
 pub(crate) const UNMERGED: u64 = 0;
 
+/// The values whose terms an index holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Indexed {
+    /// Those that are stored, on a table without a merge function.
+    Stored,
+    /// Those that readers get from a merge function.
+    Shown,
+    /// Both, for merged items. The delete of a range can leave one sibling without a write to its row.
+    Both,
+}
+
 /// The name has the format's version, so a release with another format builds its own tree.
-pub(crate) fn tree_name(table: TableId, field: &str, is_merged: bool) -> String {
-    let suffix = if is_merged { "-merged" } else { "" };
+pub(crate) fn tree_name(table: TableId, field: &str, indexed: Indexed) -> String {
+    let suffix = match indexed {
+        Indexed::Stored => "",
+        Indexed::Shown => "-shown",
+        Indexed::Both => "-merged",
+    };
     format!("index1-{}-{:032x}{suffix}", table.0, xxh3_128(field.as_bytes()))
 }
 

@@ -1,7 +1,7 @@
 //! Indexes the merged values of a table with a merge function.
 //!
-//! INVARIANT: a row with siblings has a mark. If its only mark names the current function, the
-//! index has the entries of its merged values. Any other mark is due.
+//! INVARIANT: a row with siblings has a mark. If its only mark names the current function, or it has
+//! none, the index has the entries of the values that readers get. Any other mark is due.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use meridian_types::Millis;
 
 use super::{IndexPage, IndexScan, Indexer, NEVER};
 use crate::error::StoreError;
-use crate::format::index::{self, MARKS};
+use crate::format::index::{self, Indexed, MARKS};
 use crate::format::key::StoredKey;
 use crate::tables::outlines::Outlines;
 
@@ -75,7 +75,7 @@ impl Indexer<'_> {
             !backlog.is_complete(function) || backlog.marks().len() > count
         };
         let is_built = self.index.progress.lock().is_built;
-        if !(self.index.is_merged && is_built && exceeds(tolerated)) {
+        if !(self.index.is_merged() && is_built && exceeds(tolerated)) {
             return Ok(false);
         }
         let _step = self.index.pace.lock();
@@ -153,23 +153,24 @@ impl Indexer<'_> {
         let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
         batch.delete(tree, mark);
         let (mut entries, mut waiting, mut written) = (BTreeSet::new(), 0, 0);
-        if row.entries().len() > 1 || row.summary().is_some() {
+        let has_siblings = row.entries().len() > 1 || row.summary().is_some();
+        if has_siblings {
             batch.put(tree, current, b"");
-            for value in self.merged_values(&row, merge, bytes) {
-                // Each deadline has a merged value. The mark stays due until all are stored.
-                if waiting >= STEP_BYTES {
-                    if store(WriteBatch::new(), &std::mem::take(&mut entries))?.is_none() {
-                        return Ok(false);
-                    }
-                    written += std::mem::take(&mut waiting);
-                }
-                for entry in index::entries(&self.index.definition, key, &value).unwrap_or_default()
-                {
-                    waiting += entry.len() * usize::from(entries.insert(entry));
-                }
-            }
         } else {
             batch.delete(tree, current);
+        }
+        let whole = || self.table.row_at(&stored_key, &self.engine.snapshot());
+        for value in self.shown_values(&row, whole, merge, bytes)? {
+            // Each deadline has a merged value. The mark stays due until all are stored.
+            if waiting >= STEP_BYTES {
+                if store(WriteBatch::new(), &std::mem::take(&mut entries))?.is_none() {
+                    return Ok(false);
+                }
+                written += std::mem::take(&mut waiting);
+            }
+            for entry in index::entries(&self.index.definition, key, &value).unwrap_or_default() {
+                waiting += entry.len() * usize::from(entries.insert(entry));
+            }
         }
         *bytes += written + waiting;
         // A write must not add the same mark before it has left the backlog.
@@ -199,28 +200,48 @@ impl Indexer<'_> {
         if self.table.is_typed() { merge_id(function, &DotSet::default()) } else { function }
     }
 
-    /// The merged values of what [`Self::row_to_merge`] has read. Adds the size of the function's
-    /// inputs to `bytes`.
-    pub(super) fn merged_values(
+    /// The values that readers get of what [`Self::row_to_merge`] has read, unless the index has them
+    /// as stored ones. Adds the size of the function's inputs to `bytes`.
+    pub(super) fn shown_values(
         &self,
         row: &Row,
+        whole: impl FnOnce() -> Result<Row, StoreError>,
         merge: &dyn IndexMerge,
         bytes: &mut usize,
-    ) -> Vec<Bytes> {
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let with_stored = self.index.indexed == Indexed::Shown;
         if row.summary().is_none() {
-            return merged_by_deadline(row, merge, bytes);
+            return Ok(shown_by_deadline(row, merge, with_stored, bytes));
         }
         let inputs = row.merge_inputs(self.summary_id(merge), NEVER).unwrap_or_default();
         let (values, mut seen) = (inputs.into_iter().filter_map(|it| it.value), BTreeSet::new());
         let siblings = Vec::from_iter(values.filter(|it| seen.insert(it.clone())));
         *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
-        if siblings.len() > 1 { Vec::from_iter(merge.merge(&siblings)) } else { siblings }
+        if siblings.len() < 2 {
+            return Ok(siblings);
+        }
+        Ok(match merge.merge(&siblings) {
+            None if with_stored => shown_by_deadline(&whole()?, merge, true, bytes),
+            merged => Vec::from_iter(merged),
+        })
     }
 }
 
 /// A row's merged value now and after each expiry of a sibling, which no write announces.
-fn merged_by_deadline(row: &Row, merge: &dyn IndexMerge, bytes: &mut usize) -> Vec<Bytes> {
+/// `with_stored` adds the stored values that readers get alone, or because their merge fails.
+fn shown_by_deadline(
+    row: &Row,
+    merge: &dyn IndexMerge,
+    with_stored: bool,
+    bytes: &mut usize,
+) -> Vec<Bytes> {
+    if let [only] = row.entries() {
+        let value = only.value.clone().filter(|_| with_stored && only.is_plain_value());
+        *bytes += value.as_ref().map_or(0, Bytes::len);
+        return Vec::from_iter(value);
+    }
     let (view, past, is_lattice) = (row.for_readers(), merge.past(), merge.is_lattice());
+    let mut fallen_back = 0;
     // Going back in time from the last deadline, each step only adds values.
     let mut live = Vec::from_iter(view.live(past));
     live.sort_by_key(|it| it.expires.map(Reverse));
@@ -238,8 +259,12 @@ fn merged_by_deadline(row: &Row, merge: &dyn IndexMerge, bytes: &mut usize) -> V
         if siblings.len() > 1 {
             merged = merge.merge(&siblings);
             results.extend(merged.clone());
-        } else if inputs.iter().all(|it| row.entry(it.dot).is_none()) {
-            // A stored value has its own entries, but the last part of a split fold has none.
+            if merged.is_none() && with_stored {
+                results.extend(shown[fallen_back..].iter().filter_map(|it| it.value.clone()));
+                fallen_back = shown.len();
+            }
+        } else if with_stored || inputs.iter().all(|it| row.entry(it.dot).is_none()) {
+            // The last part of a split fold is no stored value.
             results.extend(siblings.pop());
         } else {
             merged = earlier;

@@ -77,13 +77,15 @@ impl Indexer<'_> {
     ) -> Result<Option<Millis>, StoreError> {
         let Some(key) = IndexRange::key_of(entry) else { return Ok(None) };
         let (vnode, stored_key) = self.locate(&key);
-        let has_entry = |_: &[u8], outline: &Row| {
+        let has_entry = |outline: &Row| {
             is_digest_of(outline, digest) || self.deadline(&key, outline, (entry, digest)).is_some()
         };
-        let row =
-            Outlines { table: self.table, at, suffices: Some(&has_entry) }.row(&stored_key)?;
+        let decides = |_: &[u8], outline: &Row| {
+            has_entry(outline) || !self.index.lists_stored(outline) && *entry >= EARLY_RENEWALS.end
+        };
+        let row = Outlines { table: self.table, at, suffices: Some(&decides) }.row(&stored_key)?;
         if row.summary().is_some() {
-            return Ok(Some(NEVER));
+            return Ok(has_entry(&row).then_some(NEVER));
         }
         *bytes += row.entries().iter().flat_map(|it| &it.value).map(Bytes::len).sum::<usize>();
         *bytes += self.parsed.borrow_mut().take_cost_bytes();
@@ -101,6 +103,9 @@ impl Indexer<'_> {
             return absent.next().map(|_| NEVER);
         }
         let is_merged = is_digest_of(row, digest);
+        if !is_merged && !self.index.lists_stored(row) {
+            return None;
+        }
         let has_entry = |value: &&Entry| match is_merged {
             true => value.value.is_some() && value.expires != Some(Renewal::EXPIRES),
             false => self.parsed.borrow_mut().has_entry(self.index, (key, value), entry),

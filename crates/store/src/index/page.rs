@@ -10,6 +10,7 @@ use meridian_types::Millis;
 
 use super::{IndexPage, Indexer};
 use crate::error::StoreError;
+use crate::format::index::{EARLY_RENEWALS, Indexed};
 use crate::format::index_range::IndexRange;
 use crate::format::key::successor;
 use crate::tables::dead_entries::DeadRun;
@@ -80,8 +81,11 @@ impl Scanned {
 
 impl Indexer<'_> {
     pub(crate) fn page(&self, wanted: &IndexScan) -> Result<Option<IndexPage>, StoreError> {
-        let is_built = self.index.progress.lock().is_built;
-        is_built.then(|| self.complete_page(wanted, &self.view(wanted), [], None)).transpose()
+        // Only a merge function can complete the page with the rows that wait for it.
+        let is_complete = self.index.indexed != Indexed::Shown || wanted.range == EARLY_RENEWALS;
+        (is_complete && self.index.progress.lock().is_built)
+            .then(|| self.complete_page(wanted, &self.view(wanted), [], None))
+            .transpose()
     }
 
     /// The rows of as many entries as a page holds, outside the known dead ranges.

@@ -49,7 +49,7 @@ impl Indexer<'_> {
         Ok(IndexPage { entries: Vec::from_iter(entries), last })
     }
 
-    /// The first wanted entry of each merged value of a row, and of its own values if they overflow.
+    /// The first wanted entry of each value that readers get of a row, and of its own values if they overflow.
     fn first_entries(
         &self,
         (key, is_overflow): (&Bytes, bool),
@@ -76,8 +76,9 @@ impl Indexer<'_> {
         let own = row.entries().iter().filter(|_| is_overflow).filter_map(|it| it.value.clone());
         let mut entries = Vec::from_iter(own.filter_map(first_of));
         if let Some(merge) = merge {
-            entries
-                .extend(self.merged_values(&row, merge, &mut 0).into_iter().filter_map(first_of));
+            let whole = || self.table.row_at(&stored_key, snapshot);
+            let shown = self.shown_values(&row, whole, merge, &mut 0)?;
+            entries.extend(shown.into_iter().filter_map(first_of));
         }
         Ok(entries)
     }

@@ -65,7 +65,7 @@ impl Indexer<'_> {
                 if row.entries().len() > 1 {
                     self.index.mark_row(spill, &key)?;
                 }
-                self.index.add(spill, IndexedRow::new(&key, row.entries()), &counted)
+                self.index.add(spill, IndexedRow::whole(&key, &row), &counted)
             })?;
             if rows == BUILD_ROWS || bytes >= STEP_BYTES {
                 progress.after = Bytes::copy_from_slice(&key);
@@ -136,7 +136,7 @@ impl Indexer<'_> {
         if locked.passing.stream.is_some() {
             return Ok(());
         }
-        let digest = if self.index.is_merged { self.index.tree.get_latest(entry)? } else { None };
+        let digest = if self.index.is_merged() { self.index.tree.get_latest(entry)? } else { None };
         let (row, digest) = (self.table.row_now(&stored_key)?, digest.unwrap_or_default());
         if self.deadline(&key, &row, (entry, &digest)).is_some() {
             return Ok(());

@@ -1,7 +1,8 @@
 //! The open secondary indexes of a table.
 //!
-//! INVARIANT: a built index has an entry for every value in the table's rows, visible or not. So a
-//! tree that may have missed a write is dropped, never used again.
+//! INVARIANT: a built index has an entry for every value in the table's rows, visible or not, or a
+//! mark by which a merge finds the row. So a tree that may have missed a write is dropped, never
+//! used again.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use meridian_crdt::typed::is_tombstone;
 use meridian_crdt::typed::items::Position;
-use meridian_crdt::{Dot, Entry, Renewal, VnodeClock};
+use meridian_crdt::{Dot, Entry, Renewal, Row, VnodeClock};
 use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
 use meridian_types::catalog::{IndexColumn, IndexDefinition};
 use parking_lot::Mutex;
@@ -23,7 +24,7 @@ use super::merge_backlog::MergeBacklog;
 use super::table::Table;
 use crate::engine::spill::Spill;
 use crate::error::StoreError;
-use crate::format::index::{self, Entries, PROGRESS_KEY, Progress, UNMERGED};
+use crate::format::index::{self, Entries, Indexed, PROGRESS_KEY, Progress, UNMERGED};
 use crate::format::key;
 use crate::format::term::NotJson;
 
@@ -35,8 +36,7 @@ pub(crate) struct Index {
     pub(crate) field: String,
     pub(crate) definition: IndexDefinition,
     pub(crate) tree: Tree,
-    /// Whether the table has a merge function, so that writes mark their rows.
-    pub(crate) is_merged: bool,
+    pub(crate) indexed: Indexed,
     /// Whether the table has sort keys.
     has_items: bool,
     pub(crate) backlog: Mutex<MergeBacklog>,
@@ -65,11 +65,11 @@ pub(crate) struct Pace {
 
 impl Index {
     fn open(db: &Db, table: &Table, field: &str, memtable: usize) -> Result<Self, StoreError> {
-        let is_merged = table.def.options.merge.is_some();
+        let indexed = indexed_in(table);
         let tree = db.create_tree(TreeConfig {
             memtable_bytes: memtable.min(MAX_MEMTABLE_BYTES),
             bloom_bits_per_key: 0,
-            ..TreeConfig::new(index::tree_name(table.def.id, field, is_merged))
+            ..TreeConfig::new(index::tree_name(table.def.id, field, indexed))
         })?;
         let stored = tree.get_latest(PROGRESS_KEY)?;
         let progress = stored.and_then(|it| Progress::from_bytes(&it)).unwrap_or_default();
@@ -77,7 +77,7 @@ impl Index {
             field: field.to_owned(),
             definition: IndexDefinition::parse(field).unwrap_or_default(),
             tree,
-            is_merged,
+            indexed,
             has_items: table.is_typed(),
             backlog: Mutex::default(),
             not_json: AtomicU64::new(progress.not_json),
@@ -88,6 +88,16 @@ impl Index {
             dead: DeadEntries::default(),
             pace: Mutex::default(),
         })
+    }
+
+    /// Whether the table has a merge function, so that writes mark their rows.
+    pub(crate) fn is_merged(&self) -> bool {
+        self.indexed != Indexed::Stored
+    }
+
+    /// Whether each stored value of a row has entries, and not only what a merge has found.
+    pub(crate) fn lists_stored(&self, row: &Row) -> bool {
+        self.indexed != Indexed::Shown || row.entries().len() == 1 && row.summary().is_none()
     }
 
     /// The key by which entries refer to a row. That of an item is the name of its row.
@@ -112,7 +122,7 @@ impl Index {
 
     /// Adds the mark that has a row merged again.
     pub(crate) fn mark(&self, batch: &mut WriteBatch, key: &[u8]) {
-        if self.is_merged {
+        if self.is_merged() {
             let mark = index::mark(UNMERGED, key);
             batch.put(&self.tree, &mark, b"");
             self.backlog.lock().insert(mark);
@@ -125,7 +135,7 @@ impl Index {
         spill: &mut Spill<'_>,
         stored_key: &[u8],
     ) -> Result<(), StoreError> {
-        let Some(key) = self.is_merged.then(|| self.key_of(stored_key)).flatten() else {
+        let Some(key) = self.is_merged().then(|| self.key_of(stored_key)).flatten() else {
             return Ok(());
         };
         spill.add(key.len(), |batch| self.mark(batch, &key))
@@ -140,6 +150,7 @@ impl Index {
         counted: &VnodeClock,
     ) -> Result<usize, StoreError> {
         let Some(key) = self.key_of(row.key) else { return Ok(0) };
+        let is_listed = self.indexed != Indexed::Shown || row.is_only_value;
         let mut total = 0;
         for entry in row.entries {
             if !entry.is_renewal() && (row.is_stored)(entry) {
@@ -147,6 +158,7 @@ impl Index {
                 continue;
             }
             let found = match self.entries(&key, entry) {
+                Ok(found) if !found.is_empty() && !is_listed => continue,
                 Ok(found) if !found.is_empty() => found,
                 Ok(_) if absent_versions(entry, row.entries).any(|dot| !counted.contains(dot)) => {
                     Entries::inline([index::early_renewal(&key)])
@@ -176,7 +188,7 @@ impl Index {
 
     /// Announces a write that may reveal a stored value again.
     fn revive(&self, key: &[u8], value: &Entry) {
-        if self.dead.is_used() {
+        if self.dead.is_used() && self.indexed != Indexed::Shown {
             self.entries(key, value).iter().flatten().for_each(|entry| self.dead.revive(entry));
         }
     }
@@ -188,11 +200,18 @@ pub(crate) struct IndexedRow<'a> {
     key: &'a [u8],
     entries: &'a [Entry],
     is_stored: &'a dyn Fn(&Entry) -> bool,
+    /// Whether it is a whole row with one entry, which needs no merge.
+    is_only_value: bool,
 }
 
 impl<'a> IndexedRow<'a> {
     pub(crate) fn new(stored_key: &'a [u8], entries: &'a [Entry]) -> Self {
-        Self { key: stored_key, entries, is_stored: &|_| false }
+        Self { key: stored_key, entries, is_stored: &|_| false, is_only_value: false }
+    }
+
+    /// A row that a build has found.
+    pub(crate) fn whole(stored_key: &'a [u8], row: &'a Row) -> Self {
+        Self { is_only_value: row.entries().len() == 1, ..Self::new(stored_key, row.entries()) }
     }
 
     /// Names the values that the stored row has too. The indexes have their entries already.
@@ -295,19 +314,27 @@ impl Indexes {
     }
 }
 
+fn indexed_in(table: &Table) -> Indexed {
+    match table.def.options.merge {
+        None => Indexed::Stored,
+        Some(_) if table.is_typed() => Indexed::Both,
+        Some(_) => Indexed::Shown,
+    }
+}
+
 /// Makes a table's writes maintain exactly the indexes of its settings.
 pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), StoreError> {
     let has_values = !table.is_typed() || table.settings.item_policy().is_some();
     let defined = table.settings.indexes().filter(|_| has_values);
     let fields = BTreeSet::from_iter(defined.map(|(_, field)| field));
-    let is_merged = table.def.options.merge.is_some();
-    let wanted = fields.iter().map(|field| (*field, is_merged));
-    if table.indexes.all().iter().map(|it| (it.field.as_str(), it.is_merged)).eq(wanted) {
+    let indexed = indexed_in(table);
+    let wanted = fields.iter().map(|field| (*field, indexed));
+    if table.indexes.all().iter().map(|it| (it.field.as_str(), it.indexed)).eq(wanted) {
         return Ok(());
     }
     let (mut list, mut opened) = (Vec::new(), Vec::new());
     for field in fields {
-        if let Some(index) = table.indexes.on(field).filter(|it| it.is_merged == is_merged) {
+        if let Some(index) = table.indexes.on(field).filter(|it| it.indexed == indexed) {
             list.push(index);
         } else {
             let index = Arc::new(Index::open(db, table, field, memtable_bytes)?);

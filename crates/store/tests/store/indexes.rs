@@ -357,6 +357,18 @@ fn rows_are_merged_after_the_backlog_has_overflowed_and_after_a_restart() {
 }
 
 #[test]
+fn only_the_merged_value_of_siblings_has_entries() {
+    let node = merging();
+    for value in [r#"{"f":"open"}"#, r#"{"f":"closed"}"#] {
+        add_siblings(&node, "task", &[value]);
+        assert_eq!(merge_all(&node), 1);
+    }
+    node.store.maintain_index(table(MERGED), "f").unwrap();
+    let keys = Vec::from_iter(stored(node).into_iter().map(|(key, _)| key));
+    assert_eq!(keys, [&b"\0"[..], b"\x032\0\x01task", b"\xff\0\0\0\0\0\0\0\x01task"]);
+}
+
+#[test]
 fn the_format_of_merged_entries_is_unchanged_and_stale_ones_are_removed() {
     let node = merging();
     for value in ["1", "2", "3"] {
