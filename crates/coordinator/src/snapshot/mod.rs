@@ -102,7 +102,6 @@ fn joined_clock(snapshots: &Snapshots) -> VnodeClock {
 
 /// What to do with the answers of replicas that have caught up. An index refers to these answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Choice {
     /// Return this answer. All replicas have the writes behind it.
     Answer(usize),
@@ -125,4 +124,12 @@ pub fn choose(snapshots: &Snapshots) -> Choice {
     let is_oldest = |one: &KeySnapshot| all().all(|other| one.clock.is_covered_by(&other.clock));
     let settled = all().position(|one| one.is_unchanged || is_oldest(one));
     settled.map_or(Choice::Confirm(0), Choice::Answer)
+}
+
+/// An answer whose outcome most of all `replicas` have given.
+#[must_use]
+pub fn majority(snapshots: &Snapshots, replicas: usize) -> Option<usize> {
+    let votes =
+        |one: &KeySnapshot| snapshots.iter().filter(|it| it.1.outcome == one.outcome).count();
+    snapshots.iter().position(|(_, one)| 2 * votes(one) > replicas)
 }

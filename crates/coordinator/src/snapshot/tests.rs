@@ -44,6 +44,9 @@ fn writes_to_other_keys_do_not_hide_a_lost_row() {
     assert_eq!(choose(&[count(1, &[1, 2]), count(2, &[1, 2])]), Choice::Contradiction);
     let busy = [count(1, &[1, 2, 3]), count(2, &[1, 2])].map(unchanged);
     assert_eq!(choose(&busy), Choice::Contradiction);
+    let three = [1, 2, 2].map(|members| count(members, &[1, 2]));
+    assert_eq!([majority(&three, 3), majority(&three, 4)], [Some(1), None]);
+    assert_eq!(majority(&three[..2], 3), None);
 }
 
 #[test]

@@ -295,8 +295,7 @@ impl Subsystems {
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims
             receipts; displaced queues contention syncs });
         let sibling_caps = build!(SiblingCaps { env store hints row_reader folder; tracker });
-        let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
-            row_reader });
+        let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots });
         let reads = build!(Reads { env l2 resolver rows = row_reader typed = typed_reads });
         let scans = build!(Scans { env store read_coordinator resolver row_reader
             reads = typed_reads });

@@ -112,7 +112,7 @@ fn a_lagging_replica_catches_up_with_whole_commands() {
 }
 
 #[test]
-fn a_quorum_read_succeeds_while_the_lagging_replica_cannot_pull() {
+fn a_quorum_read_waits_until_the_lagging_replica_can_pull_whole_commands() {
     let mut cluster = with_hash(3);
     cluster.stop(NodeId(3));
     cluster.world.pass(1_000);
@@ -123,6 +123,11 @@ fn a_quorum_read_succeeds_while_the_lagging_replica_cannot_pull() {
     });
     cluster.start(NodeId(3), 1);
     cluster.world.pass(100);
+    let refused = cluster.world.run(cluster.call(3, read(fields(&["a"]), LocalQuorum)));
+    assert!(matches!(refused, Err(RequestError::Timeout { .. })), "{refused:?}");
+    assert_eq!(numbers(&cluster, 3, read(WHOLE, One)), [0, 0], "the read copied a part");
+    *cluster.world.lost.lock() = None;
+    cluster.world.pass(10_000);
     assert_eq!(numbers(&cluster, 3, read(WHOLE, LocalQuorum)), [1, 1]);
     assert_eq!(numbers(&cluster, 3, read(WHOLE, One)), [1, 1], "a quorum has what was read");
 }

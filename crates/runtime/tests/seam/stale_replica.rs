@@ -1,6 +1,6 @@
 //! Deletes and conditional puts on a replica that has missed a write.
 
-use meridian_service::{AtomicBatch, Batch, Condition, Delete, TableWrite};
+use meridian_service::{AtomicBatch, Batch, Condition, Delete, ReadValue, TableWrite};
 use meridian_types::ConflictPolicy;
 use meridian_types::ConsistencyLevel::{All, Quorum};
 
@@ -99,4 +99,54 @@ fn a_retried_put_if_absent_is_reported_as_applied() {
         assert!(is_applied(cluster.world.run(cluster.call(node, Request::Put(put.clone())))));
     }
     assert_eq!(cluster.entries_at(1, "key"), 1);
+}
+
+fn batch_of(table: &TableName, keys: &[&str], value: &str) -> Request {
+    let Request::AtomicBatch(mut batch) = kept::batch(keys, value) else { unreachable!() };
+    batch.writes.iter_mut().for_each(|write| write.table = table.clone());
+    Request::AtomicBatch(batch)
+}
+
+fn value_of(cluster: &Cluster, table: &TableName, key: &str) -> ReadValue {
+    let (table, key) = (table.clone(), key.to_owned().into());
+    let get = Request::Get(Get { table, key, consistency: All, with_context: false });
+    let Ok(Outcome::Got(mut got)) = cluster.world.run(cluster.call(1, get)) else { panic!() };
+    got.values.remove(0)
+}
+
+#[test]
+fn the_puts_of_an_atomic_batch_follow_an_earlier_put_and_share_a_timestamp() {
+    let table: TableName = "geo.rows".parse().unwrap();
+    let cluster = after_missed_put(table.clone(), ConflictPolicy::Lww);
+    let keys = ["key", "a", "b", "c", "d"];
+    let done = cluster.world.run(cluster.call(3, batch_of(&table, &keys, "later")));
+    let Ok(Outcome::Batch(done)) = done else { panic!("{done:?}") };
+    let stamp = value_of(&cluster, &table, "key").stamp;
+    for (key, put) in keys.into_iter().zip(done.results) {
+        let stored = value_of(&cluster, &table, key);
+        assert_eq!((&stored.value[..], stored.stamp), (&b"later"[..], stamp), "{key}");
+        assert_eq!(put.unwrap().stamp, stamp);
+    }
+}
+
+#[test]
+fn a_conditional_put_does_not_undo_a_concurrent_atomic_batch() {
+    let table: TableName = "geo.rows".parse().unwrap();
+    let cluster = after_missed_put(table.clone(), ConflictPolicy::Lww);
+    cluster.world.clocks_ahead.lock().clear();
+    cluster.world.pass(1_000);
+    *cluster.world.delay_ms.lock() = Some(|from, _| u64::from(from.0 == 3) * 40);
+    for pause in (0..20).map(|step| step * 10) {
+        let key = pause.to_string();
+        let Request::Put(put) = put_if(&key, "if absent", Condition::Absent) else {
+            unreachable!()
+        };
+        let put = cluster.call(2, Request::Put(Put { table: table.clone(), ..put }));
+        let conditional = futures::FutureExt::then(cluster.world.sleep(pause), |()| put);
+        let batch = cluster.call(3, batch_of(&table, &[&key, "other"], "batch"));
+        let (batch, conditional) = cluster.world.run(futures::future::join(batch, conditional));
+        assert!(batch.is_ok() && conditional.is_ok(), "{batch:?} {conditional:?}");
+        // Either the put came first, or its condition was false.
+        assert_eq!(value_of(&cluster, &table, &key).value, "batch", "after {pause} ms");
+    }
 }

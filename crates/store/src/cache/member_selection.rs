@@ -13,7 +13,7 @@ use super::ranked_list::{Member, Ranked};
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Members {
+pub(crate) struct Members {
     pub(crate) ranked: Ranked,
     pub(super) shape: Shape,
 }
@@ -67,13 +67,6 @@ fn any_of(len: usize, count: usize, seed: u64) -> BTreeSet<usize> {
 }
 
 impl Members {
-    /// Adds what is a member.
-    pub fn add(&mut self, element: &Element) {
-        if let Some(member) = place_of(element) {
-            self.insert(member, element);
-        }
-    }
-
     pub(crate) fn insert(&mut self, member: Member, element: &Element) {
         self.shape = match element {
             Element::Scored(..) => Shape::Scores,
@@ -84,8 +77,7 @@ impl Members {
     }
 
     /// What they take of memory, about, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.ranked.bytes()
     }
 
@@ -117,8 +109,7 @@ impl Members {
     }
 
     /// What a selection finds. Who asks for one member has to say what is there under its name.
-    #[must_use]
-    pub fn select(&self, selection: &Selection, named: Option<&Element>) -> Selected {
+    pub(crate) fn select(&self, selection: &Selection, named: Option<&Element>) -> Selected {
         let Selection { span, reversed, skip, count } = selection;
         let len = self.ranked.len();
         let count = usize::try_from((*count).min(Selection::MAX_COUNT)).unwrap_or(usize::MAX);
@@ -178,7 +169,8 @@ mod tests {
     fn scored(members: &[(&'static str, f64)]) -> Members {
         let mut all = Members::default();
         members.iter().for_each(|(name, score)| {
-            all.add(&Element::Scored(Bytes::from_static(name.as_bytes()), *score));
+            let element = Element::Scored(Bytes::from_static(name.as_bytes()), *score);
+            all.insert(place_of(&element).unwrap(), &element);
         });
         all
     }

@@ -145,7 +145,7 @@ impl Store {
     }
 
     /// A page of the rows that have a dot which the puller lacks, or a context that no clock
-    /// covers; of all rows, if `full`. It exceeds `max_bytes` only for a single row, and may be
+    /// covers; of all rows, if `full`. It exceeds `max_bytes` only for a single row or typed key, and may be
     /// empty without being the last. The vnode is scanned only if the puller lacks most of it,
     /// or writes from before its oldest past clock.
     ///

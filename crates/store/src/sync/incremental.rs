@@ -99,6 +99,7 @@ fn merge(
                     return Ok(true);
                 }
             }
+            Looked::Passed(key) if page.passes_on(table, &key) => {}
             Looked::Passed(key) => {
                 page.last = Some((table.def.id, key));
                 return Ok(true);

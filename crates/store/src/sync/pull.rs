@@ -14,6 +14,7 @@ use crate::due::DueIndex;
 use crate::engine::Engine;
 use crate::engine::counters::Counters;
 use crate::error::StoreError;
+use crate::format::key::head_len;
 use crate::replica_state::{PeerStanding, VnodeKind};
 use crate::tables::Tables;
 use crate::tables::outlines::{Found, Outlines};
@@ -31,6 +32,11 @@ const ALWAYS_LOOKED_UP: u64 = 16;
 
 /// Entries that a search only passes; as many cost what one row does that is looked at.
 const PASSED_AS_ONE: usize = 10;
+
+/// A page goes on to the end of a typed key for so many more bytes and rows. A command's rows then
+/// arrive together, even if the pull is interrupted.
+const KEY_BYTES: usize = 4 << 20;
+const KEY_ROWS: usize = 100 * PULL_ROWS_EXAMINED;
 
 /// The approximate size of an addition besides its value.
 const ADDITION_BYTES: usize = 24;
@@ -169,6 +175,9 @@ impl PullServer<'_> {
             rows_left: PULL_ROWS_EXAMINED,
             entries_left: PULL_ROWS_EXAMINED * PASSED_AS_ONE,
             last: after,
+            open_key: None,
+            key_bytes_left: KEY_BYTES,
+            key_rows_left: KEY_ROWS,
         };
         if page.begin_behind(self.tables, place, snapshot, held)? {
             return Ok(page.page);
@@ -188,7 +197,8 @@ impl PullServer<'_> {
             }
         }
         let passed = (PULL_ROWS_EXAMINED * PASSED_AS_ONE - page.entries_left) / PASSED_AS_ONE;
-        page.page.rows_examined += PULL_ROWS_EXAMINED - page.rows_left + passed;
+        page.page.rows_examined +=
+            PULL_ROWS_EXAMINED - page.rows_left + KEY_ROWS - page.key_rows_left + passed;
         self.counters.pull_rows_examined.add_many(page.page.rows_examined as u64);
         Ok(page.page)
     }
@@ -231,9 +241,29 @@ pub(crate) struct Pulling<'a> {
     pub(super) entries_left: usize,
     /// The last row looked at.
     pub(crate) last: Option<StoredRow>,
+    /// The head of the typed key that has the last row of the page.
+    open_key: Option<StoredRow>,
+    key_bytes_left: usize,
+    key_rows_left: usize,
 }
 
 impl Pulling<'_> {
+    /// Lets a search that has run out of entries at a stored key go on, if that is within the open key.
+    pub(super) fn passes_on(&mut self, table: &Table, key: &[u8]) -> bool {
+        let goes_on = self.is_in_open_key(table, key) && self.key_rows_left >= PULL_ROWS_EXAMINED;
+        if goes_on {
+            self.key_rows_left -= PULL_ROWS_EXAMINED;
+            self.entries_left = PULL_ROWS_EXAMINED * PASSED_AS_ONE;
+        }
+        goes_on
+    }
+
+    fn is_in_open_key(&self, table: &Table, key: &[u8]) -> bool {
+        self.open_key
+            .as_ref()
+            .is_some_and(|(id, head)| *id == table.def.id && key.starts_with(head))
+    }
+
     /// Looks at a row, which may be missing; whether the page ended before it. An outline does not
     /// tell whether its row has a context, so the caller must.
     pub(super) fn look_for(
@@ -269,10 +299,14 @@ impl Pulling<'_> {
 
     /// Looks at a row; whether the page ended before it.
     fn look_at(&mut self, table: &Table, key: Bytes, found: Found) -> Result<bool, StoreError> {
-        if self.rows_left == 0 {
+        let continues_key = self.is_in_open_key(table, &key);
+        if self.rows_left > 0 {
+            self.rows_left -= 1;
+        } else if continues_key && self.key_rows_left > 0 {
+            self.key_rows_left -= 1;
+        } else {
             return Ok(true);
         }
-        self.rows_left -= 1;
         let id = table.def.id;
         let mut size = key.len() + found.size();
         let mut row = self.told(table, found.decode(table, &key)?);
@@ -286,7 +320,14 @@ impl Pulling<'_> {
         }
         if !row.is_empty() && (self.full || row.is_news_to(self.puller)) {
             if size > self.bytes_left && !self.page.rows.is_empty() {
-                return Ok(true);
+                if !continues_key || size > self.key_bytes_left {
+                    return Ok(true);
+                }
+                self.key_bytes_left -= size;
+            }
+            // A full pull sends every row of every key, so its pages would all grow.
+            if table.is_typed() && !continues_key && !self.full {
+                self.open_key = head_len(&key).map(|len| (id, key.slice(..len)));
             }
             self.bytes_left = self.bytes_left.saturating_sub(size);
             self.page.bytes += size;

@@ -153,6 +153,17 @@ fn replicas_bring_each_other_what_was_done_at_the_same_time() {
     assert_eq!(one.store.clock(keyspace(), row.vnode), other.store.clock(keyspace(), row.vnode));
 }
 
+#[test]
+fn an_interrupted_pull_brings_a_key_whole() {
+    let (one, other) = (Node::new(1), Node::new(2));
+    for member in 0..100 {
+        run(&one, "set", Operation::Insert(bytes(&member.to_string())));
+    }
+    typed(&other);
+    pull_vnode(&other.store, &one.store, one.store.vnode_of(b"set"), Extent::Pages(1), 100);
+    assert_eq!(shown(&other, "set", 1_000).len(), 100);
+}
+
 /// Whatever changes a row, the number that is kept is the one that a scan finds.
 #[test]
 fn elements_are_counted_once_and_then_kept_up_to_date() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use meridian_coordinator::message::ReadKind;
 use meridian_coordinator::snapshot::{
     Choice, KeySnapshot, RoundResult, SnapshotRequest, Snapshots, agree, choose, have_together,
-    union, writes_of,
+    majority, union, writes_of,
 };
 use meridian_coordinator::{Failure, ReadPlan};
 use meridian_crdt::{Context, VnodeClock};
@@ -27,7 +27,7 @@ use crate::replica::{Evaluator, Replica};
 /// The longest time that a round waits for replicas to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// The pause before a read starts again because no replica could catch up, in milliseconds.
+/// The pause before a read starts again because too few replicas could catch up, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 10;
 
 /// What one snapshot shows.
@@ -44,10 +44,8 @@ pub(crate) struct KeyState {
 pub(crate) enum SnapshotAnswer {
     /// The state is current, and the level's replicas have it.
     Settled(KeyState),
-    /// The state is current, but too few replicas could catch up with it.
-    Unreplicated(KeyState),
-    /// Replicas with the same writes gave these different outcomes.
-    Contradiction(Vec<Result<KeyOutcome, RequestError>>),
+    /// Replicas with the same writes gave different outcomes, so one has lost a row.
+    Contradiction { majority: Option<KeyState> },
 }
 
 /// Coordinates and serves snapshot reads.
@@ -132,7 +130,7 @@ impl SnapshotReads {
         self.read_located((attempt.table, attempt.vnode), request, false)?.ok()
     }
 
-    /// Has the replicas catch up with each other and answer again. Returns `None` if none could.
+    /// Has the replicas catch up with each other and answer again. Returns `None` if too few could.
     async fn reconcile(
         self: &Arc<Self>,
         attempt: &Attempt<'_>,
@@ -157,9 +155,11 @@ impl SnapshotReads {
         let (at, needs_confirmation) = match choose(&snapshots) {
             Choice::Answer(at) => (at, false),
             Choice::Confirm(at) => (at, true),
-            _ => {
-                let outcomes = snapshots.into_iter().filter_map(|(_, it)| it.outcome);
-                return Ok(Some(SnapshotAnswer::Contradiction(outcomes.collect())));
+            Choice::Contradiction => {
+                let at = majority(&snapshots, attempt.plan.replicas.len());
+                let majority =
+                    at.map(|at| attempt.state(snapshots.swap_remove(at).1, Some(wanted)));
+                return Ok(Some(SnapshotAnswer::Contradiction { majority }));
             }
         };
         let (node, chosen) = snapshots.swap_remove(at);
@@ -172,11 +172,7 @@ impl SnapshotReads {
         } else {
             true
         };
-        let state = attempt.state(chosen, Some(wanted));
-        Ok(Some(match is_settled {
-            true => SnapshotAnswer::Settled(state),
-            false => SnapshotAnswer::Unreplicated(state),
-        }))
+        Ok(is_settled.then(|| SnapshotAnswer::Settled(attempt.state(chosen, Some(wanted)))))
     }
 
     /// The snapshots of the replicas that got `wanted` in time, and whether they meet the level.

@@ -1,9 +1,7 @@
-//! Reads keys of typed tables from the snapshots of their replicas, or else row by row.
+//! Reads keys of typed tables from the snapshots of their replicas.
 
-mod read;
+mod lost_rows;
 mod scan;
-mod select;
-mod shown;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,14 +13,15 @@ use meridian_service::{KeyElement, KeyOutcome, KeyPart, ReadKey, ReadValue, Requ
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, VnodeId};
 
-use super::rows::RowReader;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
     KeyState, MaybeSession, ReadCoordinator, SnapshotAnswer, SnapshotReads, raised_read_error,
 };
 use crate::env::Env;
 use crate::load::Budget;
-use read::KeyReader;
+
+/// The pause of a read that waits for a lost row to be restored.
+const RESTORE_PAUSE_MS: u64 = 100;
 
 type KeyResult = Result<KeyOutcome, RequestError>;
 
@@ -33,7 +32,6 @@ pub(crate) struct TypedReads {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) read_coordinator: Arc<ReadCoordinator>,
     pub(crate) snapshots: Arc<SnapshotReads>,
-    pub(crate) row_reader: Arc<RowReader>,
 }
 
 impl TypedReads {
@@ -53,7 +51,7 @@ impl TypedReads {
             read.to_mut().consistency = asked;
         }
         let seen = need.map(|need| need.dots.unwrap_or_default());
-        let state = self.read_state(budget, (table, vnode), &read, (session, seen.as_ref())).await;
+        let state = self.read_state(budget, (table, vnode), &read, seen.as_ref()).await;
         let state = state.map_err(|error| raised_read_error(level, asked, error))?;
         if let Some(session) = session {
             session.note_clock(keyspace, vnode, &state.seen.dots().clone().into(), asked);
@@ -63,53 +61,27 @@ impl TypedReads {
         state.outcome
     }
 
-    /// Reads snapshots, and the rows where snapshots cannot decide.
+    /// Reads snapshots until one decides.
     async fn read_state(
         &self,
         budget: &Budget,
         (table, vnode): (&Arc<TableRef>, VnodeId),
         read: &ReadKey,
-        (session, seen): (MaybeSession<'_>, Option<&Context>),
+        seen: Option<&Context>,
     ) -> Result<KeyState, RequestError> {
-        let reader = || KeyReader {
-            reads: self,
-            table: Arc::clone(table),
-            key: read.key.clone(),
-            field: read.field.clone(),
-            level: read.consistency,
-            session,
-            budget: *budget,
-        };
-        let mut voted = None;
         loop {
-            match self.snapshots.read(budget, (table, vnode), read, seen).await? {
+            let majority = match self.snapshots.read(budget, (table, vnode), read, seen).await? {
                 SnapshotAnswer::Settled(state) => return Ok(state),
-                SnapshotAnswer::Unreplicated(state) => {
-                    // Read repair gives the lagging replicas these rows ahead of their pull.
-                    drop(answer(Box::pin(reader().read(&read.part)).await)?);
-                    return Ok(state);
-                }
-                SnapshotAnswer::Contradiction(snapshots) => {
-                    // The replicas vote on each row. The rows are read at different times, so the
-                    // result counts only if a snapshot or a second vote confirms it.
-                    let outcome = answer(Box::pin(reader().read(&read.part)).await)?;
-                    if snapshots.contains(&outcome) || voted.as_ref() == Some(&outcome) {
-                        // The row reader has recorded its dots in the session.
-                        let (seen, clock) = Default::default();
-                        return Ok(KeyState { outcome, seen, clock });
-                    }
-                    voted = Some(outcome);
-                }
+                SnapshotAnswer::Contradiction { majority } => majority,
+            };
+            let search = budget.half(self.env.now());
+            // The search only hastens a repair, which the next read or verification starts too.
+            drop(Box::pin(self.suspect_lost_rows(&search, table, read)).await);
+            if let Some(state) = majority {
+                return Ok(state);
             }
+            self.env.pause(RESTORE_PAUSE_MS).await;
         }
-    }
-}
-
-/// Separates what the rows show, which may be an error, from a failure to read them.
-fn answer(result: KeyResult) -> Result<KeyResult, RequestError> {
-    match result {
-        Ok(_) | Err(RequestError::Mistyped(_) | RequestError::AnswerFull { .. }) => Ok(result),
-        Err(failure) => Err(failure),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Keyspace events from a replica that has missed a command.
 
 use futures::future::{Either, select};
-use meridian_coordinator::message::ReplicaRequest;
 use meridian_service::{Interpreter, Program, Slot, Transaction};
+use meridian_types::RowName;
 
 use super::*;
 use crate::counts::{create, sets};
@@ -66,12 +66,12 @@ fn a_command_does_not_overtake_one_that_the_replica_missed() {
 #[test]
 fn a_row_from_read_repair_has_no_event_of_its_own() {
     let events = events_after(|cluster| {
-        *cluster.world.lost.lock() = Some(|body| {
-            matches!(body, PeerBody::Repair(_) | PeerBody::Request(ReplicaRequest::WriteGroup(_)))
-        });
-        let get = Get { table: sets(), key: "k".into(), consistency: All, with_context: false };
-        cluster.world.run(cluster.call(3, Request::Get(get))).unwrap();
-        *cluster.world.lost.lock() = None;
+        let [holder, lagging] = [1, 3].map(|node| cluster.nodes[&NodeId(node)].store());
+        let name = RowName::join(b"k", &Operation::Set(Bytes::new()).subkey(None).to_bytes());
+        let row = holder.row_key(holder.catalog().table(&sets()).unwrap(), name);
+        let held = holder.read(&row).unwrap();
+        assert_eq!(held.row.entries().len(), 1);
+        lagging.join(&row, &held.row, &held.row.full_context(&held.clock)).unwrap();
     });
     assert_eq!(events, ["first"]);
 }
