@@ -29,19 +29,14 @@ pub(super) fn check<'a>(
         report.coverage.count(Treatment::Exempt, acknowledged(calls));
         return Ok(());
     };
-    let is_ordered = |call: &Call, command: &Command| match command.op {
+    let is_ordered = |command: &Command| match command.op {
         Op::AssignUntil(..) | Op::Expire(_) | Op::Update(_) | Op::CompareAndSet(..) => false,
-        // A put that adds a sibling has no order, nor have those of a plain atomic batch.
-        Op::Assign(..) => match table.policy {
-            ConflictPolicy::Lww => call.commands.len() == 1,
-            policy => policy == ConflictPolicy::Typed,
-        },
+        // A put that adds a sibling has no order.
+        Op::Assign(..) => table.policy != ConflictPolicy::Siblings,
         _ => true,
     };
     let treatment = |call: &Call| {
-        let applies = call.dc == home
-            && !call.is_serial()
-            && call.commands.iter().all(|it| is_ordered(call, it));
+        let applies = call.dc == home && !call.is_serial() && call.commands.iter().all(is_ordered);
         if call.is_final || applies && table.overlaps(call, ConsistencyLevel::LocalQuorum, home) {
             Treatment::Judged
         } else if applies && !table.is_durable(call) {

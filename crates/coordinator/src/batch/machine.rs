@@ -24,7 +24,6 @@ pub struct BatchMachine {
     /// When somebody else is asked, for whoever has not answered yet.
     hurry: Millis,
     state: State,
-    answered: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +83,6 @@ impl BatchMachine {
             now,
             hurry: now.plus(PATIENCE_MS),
             state: State::Reserving,
-            answered: false,
         };
         for write in 0..writes {
             machine.ask(write, out);
@@ -259,7 +257,9 @@ impl BatchMachine {
             Some(NamedWrite { row: write.row.clone(), delta, write_id: Some(write.write_id) })
         });
         let (id, holders) = (self.plan.id, self.plan.candidates.clone());
-        let writes = self.staged.iter().cloned().chain(writes).collect();
+        let writes = Vec::from_iter(self.staged.iter().cloned().chain(writes));
+        let count = self.staged.len() + self.plan.writes.len();
+        assert_eq!(writes.len(), count, "a batch is logged without one of its writes");
         self.logged = Some(LoggedBatch { id, holders, writes });
         self.state = State::Logging;
         self.hurry = self.now.plus(PATIENCE_MS);
@@ -343,6 +343,12 @@ impl BatchMachine {
     }
 
     fn write(&mut self, out: &mut Vec<BatchAction>) {
+        let copies = self.keeping.iter().filter(|it| **it == Keeping::Kept).count();
+        let is_durable = copies >= self.plan.copies || broken(Mutation::AckBatchBeforeLog);
+        assert!(
+            is_durable && self.state == State::Logging,
+            "a batch is written before it is logged"
+        );
         self.state = State::Writing;
         let writes = self.logged.iter().flat_map(|batch| &batch.writes);
         let writes = writes.skip(self.staged.len()).enumerate();
@@ -389,10 +395,17 @@ impl BatchMachine {
     }
 
     fn end(&mut self, result: Result<BatchDone, BatchFailure>, out: &mut Vec<BatchAction>) {
-        if self.answered {
+        // Several writes can fail in one step.
+        if self.state == State::Done {
             return;
         }
-        self.answered = true;
+        let may_be_logged = self.keeping.iter().any(|it| *it != Keeping::No);
+        let denies = result.as_ref().is_err_and(|failure| !failure.is_unknown());
+        assert!(
+            !(denies && may_be_logged),
+            "a batch that a node may replay is reported as not applied"
+        );
+        assert!(result.is_err() || self.state == State::Writing, "a batch succeeds unwritten");
         // Who only perhaps keeps it goes on alone; where enough do, this node helps.
         let helps = self.state == State::Writing;
         self.state = State::Done;

@@ -1,7 +1,7 @@
 //! Commits the commands of an atomic batch through the batchlog.
 //!
-//! A write to an LWW or siblings table is logged as it is. The deltas of a typed table depend on
-//! its rows, so the leader of each slot stages them first.
+//! A write that needs no place in its datacenter's order is logged as it is. The leader of its key or
+//! slot stages any other first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use super::order::{
     StagedBatches, refused, scope_of, undecided,
 };
 use super::partial_contexts::PartialContexts;
-use super::plan::Planner;
+use super::plan::{Planner, has_ordered_puts};
 use super::scope::Scope;
 use super::serial_batch::{SerialBatches, SerialGuard};
 use super::sibling_caps::SiblingCaps;
@@ -53,7 +53,7 @@ type Rank = (TableId, u128);
 /// The commands of a batch, sorted by the way in which they are committed.
 #[derive(Default)]
 struct Sorted<'c> {
-    /// The writes to LWW and siblings tables, with their positions in the batch.
+    /// The writes that are not staged, with their positions in the batch.
     rows: Vec<(usize, Arc<TableRef>, &'c ValueCommand)>,
     parts: BTreeMap<Rank, Part>,
 }
@@ -256,7 +256,7 @@ impl AtomicBatches {
         for (at, command) in commands.iter().enumerate() {
             let (table, vnode) = self.planner.plan_atomic(command)?;
             let transaction = match command {
-                Command::Value(command) if !table.is_typed() => {
+                Command::Value(command) if !is_staged(&table, command) => {
                     sorted.rows.push((at, table, command));
                     continue;
                 }
@@ -264,6 +264,7 @@ impl AtomicBatches {
                     let own = self.rank(&table, &command.key);
                     let rank = ranks.entry((table.def.id, vnode)).or_insert(own);
                     if let Some(Part { transaction, positions, .. }) = sorted.parts.get_mut(rank)
+                        && table.is_typed()
                         && let Program::Keys(commands) = &mut transaction.program
                     {
                         transaction.keys.push(command.key.clone());
@@ -412,6 +413,14 @@ impl AtomicBatches {
         };
         Ok((write, floor))
     }
+}
+
+/// Whether a command of a batch passes the leader of its key. Only a put that adds a sibling, or a
+/// write that names the siblings which it replaces, gives the same result in any order.
+fn is_staged(table: &TableRef, command: &ValueCommand) -> bool {
+    let needs_order = has_ordered_puts(table, command.level)
+        || is_ordered(command.level) && RowEvaluator::must_read(table, command);
+    table.is_typed() || needs_order
 }
 
 fn plans_of(scope: Scope<'_>, parts: &BTreeMap<Rank, Part>) -> Vec<PartPlan> {

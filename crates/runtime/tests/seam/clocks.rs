@@ -211,3 +211,21 @@ fn an_atomic_batch_that_would_lose_to_a_row_from_the_future_is_refused() {
     assert_eq!(cluster.get_lww(1, "a"), None);
     batch(3, ["a", "b"]).unwrap();
 }
+
+#[test]
+fn an_atomic_batch_wins_over_an_earlier_put_from_a_fast_clock() {
+    for value in [Some("later".into()), None] {
+        let cluster = cluster();
+        cluster.set_clock(1, 1_500);
+        cluster.world.island.lock().insert(NodeId(3));
+        cluster.put_lww(1, item("a", "earlier"), Quorum).unwrap();
+        cluster.world.island.lock().clear();
+        let write = |key| TableWrite {
+            table: lww(),
+            item: PutItem { value: value.clone(), ..item(key, "") },
+        };
+        let batch = AtomicBatch { writes: vec![write("a"), write("b")], consistency: Quorum };
+        cluster.world.run(cluster.call(3, Request::AtomicBatch(batch))).unwrap();
+        assert_eq!(["a", "b"].map(|key| cluster.get_lww(2, key)), [value.clone(), value]);
+    }
+}

@@ -160,10 +160,8 @@ fn a_write_through_a_stale_replica_follows_the_folded_write() {
         client.fold(&cluster, LocalQuorum);
         stop(&mut cluster, &[1]);
         assert_eq!(cluster.entries_at(3, "a"), 0);
-        if !atomic {
-            // The leading replica pulls what it lacks. A batch reads only its own key.
-            *cluster.world.lost.lock() = Some(retries::is_hint);
-        }
+        // The leading replica pulls what it lacks.
+        *cluster.world.lost.lock() = Some(retries::is_hint);
         let mut delete = put_of("a", LocalQuorum);
         delete.item.value = None;
         let writes = vec![TableWrite { table: cities(), item: delete.item.clone() }];

@@ -75,6 +75,8 @@ impl Evaluator {
         let earlier =
             transaction.write_id.and_then(|id| self.store.earlier_write(&row, (id, value), now));
         let (is_new, is_plain_delete) = (earlier.is_none(), item.is_none() && !is_watched);
+        // An LWW delete that finds nothing must still win over an earlier put that has not arrived.
+        let is_lww = table.def.options.policy == ConflictPolicy::Lww;
         let mut found_nothing =
             is_plain_delete && earlier.as_ref().is_some_and(|it| it.entry.stamp == Hlc::ZERO);
         if is_new && adds_sibling && table.def.options.policy == ConflictPolicy::Siblings {
@@ -82,7 +84,7 @@ impl Evaluator {
         } else if is_new && is_plain_delete {
             let stored = self.store.read_with_commit(&row).map_err(refused)?;
             found_nothing = stored.version.row.renewed().live(now).next().is_none();
-            if found_nothing && !retry::is_repeatable(transaction.write_id) {
+            if found_nothing && !is_lww && !retry::is_repeatable(transaction.write_id) {
                 let (outcome, clock) = (Ok(outcome_of(nothing_deleted())), stored.version.clock);
                 let (group, commit) = (Vec::new(), stored.commit);
                 return Ok(Evaluated { outcome, group, commit, clock, retried: false });
@@ -99,11 +101,11 @@ impl Evaluator {
         };
         // A move removes only the version that it has read, not a put that is on its way. Its
         // tombstone therefore follows that version, even below a closed timestamp.
-        let follows_version =
-            table.def.options.policy == ConflictPolicy::Lww && item.is_none() && is_watched;
-        // A delete that found nothing needs a delta only for its receipt. Its tombstone dates from
-        // before every write, so it replaces none.
-        let accepted = (follows_version || found_nothing).then_some(Hlc::ZERO);
+        let follows_version = is_lww && item.is_none() && is_watched;
+        // Any other delete that found nothing needs a delta only for its receipt. Its tombstone dates
+        // from before every write, so it replaces none.
+        let is_receipt = found_nothing && !is_lww;
+        let accepted = (follows_version || is_receipt).then_some(Hlc::ZERO);
         let reserved = match earlier {
             Some(delta) => Reserved::Written { delta, commit: self.store.latest() },
             None => self.store.reserve_as_of(asked, accepted, now).map_err(refused)?,
@@ -118,7 +120,7 @@ impl Evaluator {
                 });
                 let value = value.cloned();
                 let stamp = match follows_version {
-                    _ if found_nothing => Hlc::ZERO,
+                    _ if is_receipt => Hlc::ZERO,
                     true => not_below,
                     false => self.store.tick(now).map_err(refused)?.max(not_below),
                 };

@@ -22,8 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::merge::{merge, split};
 use super::parts::{
-    Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size,
-    is_partly_forgotten, named_writes,
+    Earlier, Gate, Held, PartPlan, Revision, assert_committable, carry_over, check_replies,
+    check_size, is_partly_forgotten, named_writes, share_stamp,
 };
 use super::{Stager, WAIT_MS, not_applied, unknown};
 use crate::cluster::{ClusterView, TableRef};
@@ -102,10 +102,10 @@ impl StagedBatches {
                 self.env.pause(WAIT_MS).await;
             }
             let running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
-            let Some(held) = self.hold_all(&budget, &batch, &mut parts, revisions.clone()).await?
-            else {
-                return Ok(None);
-            };
+            let held = self.hold_all(&budget, &batch, &mut parts, revisions.clone()).await?;
+            let Some(mut held) = held else { return Ok(None) };
+            assert_committable(&parts, &held);
+            share_stamp(&parts, &mut held);
             // A split of the ring may divide a merged part, so each of its slots counts.
             let written =
                 held.iter().zip(counts.clone()).filter(|(it, _)| !it.part.group.is_empty());
@@ -405,6 +405,7 @@ impl StagedBatches {
         level: ConsistencyLevel,
         is_logged: bool,
     ) -> Result<(), RequestError> {
+        assert!(!held.part.group.is_empty(), "a part without writes is released, not committed");
         if held.is_replicated {
             let (writes, write_id) = (held.part.group.clone(), held.write_id);
             let request = FinishRequest { level, writes, write_id, is_logged, ..held.release() };

@@ -12,7 +12,7 @@ use meridian_coordinator::stage::{FinishRequest, StagedPart, Ticket};
 use meridian_crdt::Context;
 use meridian_evaluator::MAX_REPLY_BYTES;
 use meridian_service::{Outcome, RequestError, Results, TransactionOutcome};
-use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, NodeId, RowKey, VnodeId, WriteId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::TableRef;
@@ -120,6 +120,40 @@ pub(super) fn named_writes<'a>(
     let mut write_id = plan.transaction.write_id;
     let group = held.part.group.iter().cloned();
     group.map(move |(row, delta)| NamedWrite { row, delta, write_id: write_id.take() })
+}
+
+/// Gives the new writes to LWW keys one timestamp, so that of two transactions in different
+/// datacenters the same one wins each key. A move keeps its own, which follows the version that it read.
+pub(super) fn share_stamp(plans: &[PartPlan], held: &mut [Held]) {
+    let parts = plans.iter().zip(held).filter(|(plan, it)| {
+        it.is_replicated
+            && it.table.def.options.policy == ConflictPolicy::Lww
+            && plan.transaction.watched.is_empty()
+            && it.part.group.iter().any(|(_, delta)| !it.part.clock.contains(delta.entry.dot))
+    });
+    let parts = Vec::from_iter(parts.map(|(_, it)| &mut it.part));
+    let deltas = parts.iter().flat_map(|it| &it.group);
+    let stamp = deltas.map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
+    for StagedPart { outcome, group, .. } in parts {
+        group.iter_mut().for_each(|(_, delta)| delta.entry.stamp = stamp);
+        if let Some(Results::Outcomes(all)) = &mut outcome.results
+            && let [Outcome::Put(put)] = &mut all[..]
+            && put.applied
+        {
+            (put.stamp, outcome.stamp) = (stamp, stamp);
+        }
+    }
+}
+
+/// Checks what a transaction is about to commit. A part that is missing, or lies in another vnode
+/// than its hold, would leave it half applied.
+pub(super) fn assert_committable(plans: &[PartPlan], held: &[Held]) {
+    assert_eq!(plans.len(), held.len(), "a part is not held");
+    for Held { table, vnode, part, .. } in held {
+        assert!(part.outcome.results.is_some(), "a watched key has changed");
+        let is_held = |row: &RowKey| (row.table, row.vnode) == (table.def.id, *vnode);
+        assert!(part.group.iter().all(|(row, _)| is_held(row)), "a part writes beyond its hold");
+    }
 }
 
 /// Adds to the size of the replies, and fails if it exceeds the limit.

@@ -159,7 +159,8 @@ impl Stager {
             self.release(part);
             return Err(not_applied(level, "the coordinator aborted the transaction"));
         };
-        *entry = Some(part);
+        // Replacing it would free the keys of a part that its coordinator may have logged.
+        assert!(entry.replace(part).is_none(), "a ticket is staged twice");
         self.added.notify_one();
         Ok(Some(staged))
     }
