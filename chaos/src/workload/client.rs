@@ -466,10 +466,8 @@ impl Client {
             id: RequestId::from_bytes(id),
             timeout: Duration::from_micros(self.workload.deadline.0),
         };
-        if let Doing::Write(wanted) = doing
-            && wanted.key.row != KeyRow::Only
-        {
-            self.all.record.begin_typed(context.id, wanted.key, wanted.write);
+        if let Doing::Write(wanted) = doing {
+            self.all.record.begin_write(context.id, wanted.key, wanted.write);
         }
         let (sender, answer) = oneshot::channel();
         let doors = Arc::clone(&self.all.doors);

@@ -55,8 +55,8 @@ struct Inner {
     oldest: VecDeque<(NodeId, u64)>,
     /// Writes of atomic batches that are under way, and the dots that they got.
     atomic: BTreeMap<WriteName, BTreeMap<(Key, Dot), Named>>,
-    /// The typed write of each request. A node that has not met every other one yet sends some
-    /// deltas without their write ID, as in a rolling upgrade.
+    /// The write of each request. A probe that confirms it has no write ID, nor have some typed
+    /// deltas of a node that has not met every other one yet.
     requests: BTreeMap<RequestId, WriteName>,
     /// The increments that clients have retried, by row.
     retried: BTreeMap<Key, BTreeSet<WriteName>>,
@@ -127,11 +127,13 @@ impl Record {
         ask(&mut self.inner.lock().trace)
     }
 
-    /// Notes the request that carries a write to a typed key.
-    pub(crate) fn begin_typed(&self, request: RequestId, key: Key, write: WriteName) {
+    /// Notes the request that carries a write.
+    pub(crate) fn begin_write(&self, request: RequestId, key: Key, write: WriteName) {
         let mut inner = self.inner.lock();
         inner.requests.insert(request, write);
-        inner.unseen.entry(key).or_default().insert(write);
+        if key.row != KeyRow::Only {
+            inner.unseen.entry(key).or_default().insert(write);
+        }
     }
 
     pub(crate) fn note_retried(&self, key: Key, write: WriteName) {
