@@ -11,7 +11,7 @@ use meridian_client_wire::operations::{NODE, RawCodec, grpc_path};
 use meridian_client_wire::v1::admin_client::AdminClient;
 use meridian_client_wire::{Message, v1, why};
 use meridian_service::{
-    AdminCall, Effect, InSession, Outcome, Precondition, Request, RequestError, SessionOutcome,
+    AdminCall, Effect, InSession, Outcome, Request, RequestError, SessionOutcome,
 };
 use meridian_types::RequestId;
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
@@ -128,37 +128,7 @@ impl Sendable for Request {
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: &'a Connection) -> Asking<'a> {
-        Box::pin(envelope.ask(to, self.clone(), None))
-    }
-}
-
-/// A put, possibly in a session, and its precondition.
-pub(crate) struct ConditionalCall<'a>(pub(crate) Request, pub(crate) &'a Precondition);
-
-impl Sendable for ConditionalCall<'_> {
-    type Response = Outcome;
-
-    fn writes(&self) -> bool {
-        true
-    }
-
-    fn repeat(&self) -> Repeat {
-        let request =
-            if let Request::InSession(inside) = &self.0 { &inside.request } else { &self.0 };
-        let Request::Put(put) = request else { return Repeat::Never };
-        Repeat::by_write_id(put.consistency)
-    }
-
-    fn settles_unknown(&self, outcome: &mut Outcome) -> bool {
-        settles_unknown(&self.0, outcome)
-    }
-
-    fn destination(&self) -> Destination<'_> {
-        Destination::of(&self.0)
-    }
-
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: &'a Connection) -> Asking<'a> {
-        Box::pin(envelope.ask(to, self.0.clone(), Some(self.1)))
+        Box::pin(envelope.ask(to, self.clone()))
     }
 }
 
@@ -256,20 +226,20 @@ impl Encoded {
     }
 
     /// Gives an administrative request back.
-    fn of(request: Request, precondition: Option<&Precondition>) -> Result<Self, Box<Request>> {
+    fn of(request: Request) -> Result<Self, Box<Request>> {
         Ok(match request {
             Request::Get(it) => {
                 Self::new("/meridian.v1.Kv/Get", encode::<v1::GetRequest>(it), |it| {
                     Ok(Outcome::Got(decode::<v1::GetResponse>(it)?.into()))
                 })
             }
-            Request::Put(it) => match precondition {
-                Some(precondition) => {
-                    let request = encode::<v1::PutIfRequest>((it, precondition));
-                    Self::new("/meridian.v1.Conditional/PutIf", request, written)
-                }
-                None => Self::new("/meridian.v1.Kv/Put", encode::<v1::PutRequest>(it), written),
-            },
+            Request::Put(it) => {
+                Self::new("/meridian.v1.Kv/Put", encode::<v1::PutRequest>(it), written)
+            }
+            Request::PutIf(it, precondition) => {
+                let request = encode::<v1::PutIfRequest>((it, &*precondition));
+                Self::new("/meridian.v1.Conditional/PutIf", request, written)
+            }
             Request::Delete(it) => {
                 Self::new("/meridian.v1.Kv/Delete", encode::<v1::DeleteRequest>(it), written)
             }
@@ -381,17 +351,12 @@ impl Envelope<'_> {
     }
 
     /// Asks a node, as part of a session where the request is.
-    async fn ask(
-        &self,
-        to: &Connection,
-        request: Request,
-        precondition: Option<&Precondition>,
-    ) -> Result<Outcome, Failure> {
+    async fn ask(&self, to: &Connection, request: Request) -> Result<Outcome, Failure> {
         let (request, tokens) = match request {
             Request::InSession(InSession { tokens, request }) => (*request, Some(tokens)),
             plain => (plain, None),
         };
-        let (outcome, token) = match Encoded::of(request, precondition) {
+        let (outcome, token) = match Encoded::of(request) {
             Ok(Encoded { path, request, read }) => {
                 let call = DataCall { path, request, session: tokens.as_deref() };
                 let (response, token) = self.call(to, call).await?;

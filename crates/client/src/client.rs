@@ -14,7 +14,7 @@ use meridian_service::{
 use meridian_types::{ConsistencyLevel, KeyspaceDef, TableDef, TableName, WriteId};
 use uuid::Uuid;
 
-use crate::call::{ConditionalCall, OperationCall, Sendable};
+use crate::call::{OperationCall, Sendable};
 use crate::list::ListCall;
 use crate::observers::Observers;
 use crate::routing::Router;
@@ -146,7 +146,20 @@ impl Client {
     /// # Errors
     /// Returns the last attempt's error, unless only an earlier attempt may have changed data.
     pub async fn call(&self, request: Request) -> Result<Outcome, ClientError> {
-        self.call_if(request, None).await
+        let Some(session) = self.session.as_ref().filter(|_| request.may_be_in_session()) else {
+            return self.call_once(request).await;
+        };
+        // Never closed, so there is room when those before have ended.
+        let room = session.room.acquire().await;
+        let tokens = session.tokens();
+        let inside = InSession { tokens: tokens.clone(), request: Box::new(request) };
+        let outcome = self.call_once(Request::InSession(inside)).await?;
+        let Outcome::InSession(SessionOutcome { token, outcome }) = outcome else {
+            return Err(self.other_kind());
+        };
+        session.answered(&tokens, token);
+        drop(room);
+        Ok(*outcome)
     }
 
     /// Writes a key, or deletes it if the item has no value, provided that the precondition holds.
@@ -160,7 +173,7 @@ impl Client {
         put: Put,
         precondition: &Precondition,
     ) -> Result<PutOutcome, ClientError> {
-        match self.call_if(Request::Put(put), Some(precondition)).await? {
+        match self.call(Request::PutIf(put, Box::new(precondition.clone()))).await? {
             Outcome::Put(done) => Ok(done),
             _ => Err(self.other_kind()),
         }
@@ -192,27 +205,6 @@ impl Client {
         let (outcome, token) = self.send(&with(Some(tokens.clone()))).await?;
         session.answered(&tokens, token.ok_or_else(|| self.other_kind())?);
         Ok(outcome)
-    }
-
-    async fn call_if(
-        &self,
-        request: Request,
-        precondition: Option<&Precondition>,
-    ) -> Result<Outcome, ClientError> {
-        let Some(session) = self.session.as_ref().filter(|_| request.may_be_in_session()) else {
-            return self.call_once(request, precondition).await;
-        };
-        // Never closed, so there is room when those before have ended.
-        let room = session.room.acquire().await;
-        let tokens = session.tokens();
-        let inside = InSession { tokens: tokens.clone(), request: Box::new(request) };
-        let outcome = self.call_once(Request::InSession(inside), precondition).await?;
-        let Outcome::InSession(SessionOutcome { token, outcome }) = outcome else {
-            return Err(self.other_kind());
-        };
-        session.answered(&tokens, token);
-        drop(room);
-        Ok(*outcome)
     }
 
     /// Returns a client that calls `observer` when a read succeeds although the table's merge
@@ -258,16 +250,9 @@ impl Client {
         self.session.as_ref().map(|session| session.tokens()).unwrap_or_default()
     }
 
-    async fn call_once(
-        &self,
-        mut request: Request,
-        precondition: Option<&Precondition>,
-    ) -> Result<Outcome, ClientError> {
+    async fn call_once(&self, mut request: Request) -> Result<Outcome, ClientError> {
         name_writes(&mut request);
-        match precondition {
-            Some(precondition) => self.send(&ConditionalCall(request, precondition)).await,
-            None => self.send(&request).await,
-        }
+        self.send(&request).await
     }
 
     /// Runs an [admin operation](crate::operations) on the first endpoint that works. Use
@@ -413,7 +398,7 @@ fn name_writes(request: &mut Request) {
         id.get_or_insert_with(|| WriteId(Uuid::now_v7()));
     };
     match request {
-        Request::Put(put) => name(&mut put.item.write_id),
+        Request::Put(put) | Request::PutIf(put, _) => name(&mut put.item.write_id),
         Request::Delete(delete) => name(&mut delete.write_id),
         Request::Change(change) => name(&mut change.write_id),
         Request::Batch(batch) => batch.items.iter_mut().for_each(|item| name(&mut item.write_id)),

@@ -40,6 +40,7 @@ impl Repeat {
 pub(crate) fn writes(request: &Request) -> bool {
     match request {
         Request::Put(_)
+        | Request::PutIf(..)
         | Request::Delete(_)
         | Request::Touch(_)
         | Request::Batch(_)
@@ -73,6 +74,7 @@ pub(crate) fn writes(request: &Request) -> bool {
 pub(crate) fn repeat(request: &Request) -> Repeat {
     match request {
         Request::Put(put) if put.condition.is_some() => Repeat::by_write_id(put.consistency),
+        Request::PutIf(put, _) => Repeat::by_write_id(put.consistency),
         Request::Change(change) => Repeat::by_write_id(change.consistency),
         Request::Delete(delete) if delete.report_existed => Repeat::Never,
         Request::Put(put) => Repeat::by_context(put.consistency, put.item.context.is_some()),

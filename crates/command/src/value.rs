@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use meridian_crdt::ContextToken;
 use meridian_service::{
-    Condition, Delete, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, ReadValue,
-    Request, RequestError, Touch, TouchOutcome,
+    Condition, Delete, Expiry, Get, GetOutcome, Outcome, Precondition, Put, PutItem, PutOutcome,
+    ReadValue, Request, RequestError, Touch, TouchOutcome,
 };
 use meridian_types::{ConsistencyLevel, Hlc, TableName, WriteId};
 
@@ -76,6 +76,8 @@ pub struct ValueCommand {
     pub action: Action,
     /// Whether the key must have a value.
     pub condition: Option<Condition>,
+    /// What the versions of its values must be.
+    pub precondition: Option<Box<Precondition>>,
     /// The client's sealed causal context.
     pub context: Option<Bytes>,
     /// Whether the reply has a causal context.
@@ -99,6 +101,7 @@ impl ValueCommand {
             level,
             action,
             condition: None,
+            precondition: None,
             context: None,
             with_context: false,
             write_id: None,
@@ -114,6 +117,9 @@ impl ValueCommand {
             }
             Request::Put(Put { table, item, condition, consistency, with_context }) => {
                 Self { condition, with_context, ..Self::from_item(table, item, consistency) }
+            }
+            Request::PutIf(put, precondition) => {
+                Self { precondition: Some(precondition), ..Self::from_request(Request::Put(put))? }
             }
             Request::Delete(delete) => {
                 let Delete { table, key, context, write_id, consistency, report_existed } = delete;
@@ -149,10 +155,22 @@ impl ValueCommand {
         if let Action::Put { value, .. } = &self.action { Some(value) } else { None }
     }
 
+    /// Whether it has a condition on the key's existence or versions.
+    #[must_use]
+    pub const fn has_condition(&self) -> bool {
+        self.condition.is_some() || self.precondition.is_some()
+    }
+
+    /// Whether its precondition names all values of the key, so that it needs no context to replace them.
+    #[must_use]
+    pub fn replaces_all(&self) -> bool {
+        self.precondition.as_ref().is_some_and(|it| it.names_all_values())
+    }
+
     /// Whether it is a put that depends on nothing that the key has held.
     #[must_use]
     pub const fn is_blind_put(&self) -> bool {
-        let is_conditional = self.condition.is_some() || self.context.is_some();
+        let is_conditional = self.has_condition() || self.context.is_some();
         self.value().is_some() && !is_conditional && !self.action.reads_expiry()
     }
 

@@ -8,7 +8,7 @@
 //! - `change`, `field`, `expiry`: what the steps of a change write.
 //! - `bounded`: bounded counters.
 //! - `items`: partitions of tables with sort keys.
-//! - `edit`, `siblings`: the rules that items share with the keys of plain tables.
+//! - `edit`, `guard`, `siblings`: the rules that the keys of plain tables share with items and typed keys.
 //! - `list`: commands on lists.
 //! - `stream`: the rows of Redis streams.
 //! - `read`: the parts of a key.
@@ -28,6 +28,7 @@ pub mod context;
 pub mod edit;
 mod expiry;
 mod field;
+pub mod guard;
 mod items;
 mod list;
 mod lookup;

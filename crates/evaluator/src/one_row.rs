@@ -53,11 +53,11 @@ struct RowWriter<'a, S> {
 impl<S: Snapshot> RowWriter<'_, S> {
     fn put(
         &mut self,
-        ValueCommand { key, action, condition, context, .. }: &ValueCommand,
+        command @ ValueCommand { key, action, context, .. }: &ValueCommand,
     ) -> Written<S> {
         let Action::Put { value, expiry } = action else { return None };
         let deadline = new_deadline(*expiry, self.settings.default_expiry);
-        if condition.is_some()
+        if command.has_condition()
             || context.is_some()
             || deadline.flatten().is_some_and(|at| at <= self.settings.now)
         {

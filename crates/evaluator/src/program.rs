@@ -18,6 +18,7 @@ use crate::budget::MAX_REPLY_BYTES;
 use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
 use crate::context;
+use crate::guard::{Guard, Values};
 use crate::overlay::{Overlay, Write};
 use crate::stream::Stream;
 use crate::{Snapshot, Stop, items, list, new_deadline};
@@ -190,14 +191,14 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         let check = if command.writes() { Self::check_write } else { Self::check_table };
         check(self, command.table())?;
         match command {
-            KeyCommand::Value(ValueCommand { key, action, condition, context, .. }) => {
+            KeyCommand::Value(command @ ValueCommand { key, action, condition, .. }) => {
                 let value = match action {
                     Action::Get => return self.get(key).map(Outcome::Got),
                     Action::Touch(expiry) => return self.touch(key, *expiry).map(Outcome::Touched),
                     Action::Put { value, expiry } => Some((value, *expiry)),
                     Action::Delete { .. } => None,
                 };
-                self.put(key, value, *condition, context.as_ref()).map(Outcome::Put)
+                self.put(key, value, *condition, Guard::of(command, false)).map(Outcome::Put)
             }
             KeyCommand::Change(change) => self.change(change).map(Outcome::Changed),
             KeyCommand::Read(read) => self.read(read).map(Outcome::Key),
@@ -207,7 +208,8 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
                 check_count(batch.items.len(), limits).map_err(Stop::Failed)?;
                 let results = batch.items.iter().map(|item| {
                     let value = item.value.as_ref().map(|value| (value, item.expiry));
-                    per_key(self.put(&item.key, value, None, item.context.as_ref()))
+                    let version = context::required(item.context.as_ref());
+                    per_key(self.put(&item.key, value, None, Guard { version, precondition: None }))
                 });
                 Ok(Outcome::Batch(BatchOutcome { results: results.collect::<Result<_, _>>()? }))
             }
@@ -307,17 +309,20 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         key: &Bytes,
         value: Option<(&Bytes, Expiry)>,
         condition: WriteCondition,
-        context: Option<&Bytes>,
+        guard: Guard<'_>,
     ) -> Result<PutOutcome, Stop> {
-        if let Some(required) = context::required(context) {
+        if !guard.is_open() {
             let (is_admitted, exists) = match self.get(key) {
                 Ok(GetOutcome { values, .. }) => {
-                    (context::admits(required, &values, value.is_none()), !values.is_empty())
+                    (guard.admits(Values::Shown(&values), value.is_none()), !values.is_empty())
                 }
-                Err(Stop::Failed(RequestError::Mistyped(_))) => (false, true),
+                // A collection has no version to name, but it has changed since a context was read.
+                Err(Stop::Failed(RequestError::Mistyped(_))) if guard.precondition.is_none() => {
+                    (Some(false), true)
+                }
                 Err(stop) => return Err(stop),
             };
-            if !is_admitted {
+            if is_admitted != Some(true) {
                 return Ok(PutOutcome { existed: Some(exists), ..PutOutcome::default() });
             }
         }

@@ -31,7 +31,7 @@ pub(crate) fn labels(request: &Request) -> (Operation, Level) {
     let level = |level: ConsistencyLevel| Level::from_number(level as u8);
     match request {
         Request::Get(get) => (Operation::Get, level(get.consistency)),
-        Request::Put(put) => (Operation::Put, level(put.consistency)),
+        Request::Put(put) | Request::PutIf(put, _) => (Operation::Put, level(put.consistency)),
         Request::Delete(delete) => (Operation::Delete, level(delete.consistency)),
         Request::Touch(touch) => (Operation::Touch, level(touch.consistency)),
         Request::MultiGet(get) => (Operation::MultiGet, level(get.consistency)),
@@ -62,7 +62,7 @@ pub(crate) fn labels(request: &Request) -> (Operation, Level) {
 fn key_of(request: &Request) -> Option<&[u8]> {
     match request {
         Request::Get(get) | Request::Replicas(get) => Some(&get.key),
-        Request::Put(put) => Some(&put.item.key),
+        Request::Put(put) | Request::PutIf(put, _) => Some(&put.item.key),
         Request::Delete(delete) => Some(&delete.key),
         Request::Touch(touch) => Some(&touch.key),
         Request::Change(change) => Some(&change.key),

@@ -30,7 +30,7 @@ pub fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError>
     let data = &limits.data;
     match request {
         Request::Get(get) | Request::Replicas(get) => data.check_key(&get.key)?,
-        Request::Put(put) => check_item(limits, &put.item)?,
+        Request::Put(put) | Request::PutIf(put, _) => check_item(limits, &put.item)?,
         Request::Delete(delete) => {
             data.check_key(&delete.key)?;
             check_context(delete.context.as_deref())?;

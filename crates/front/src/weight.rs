@@ -20,9 +20,11 @@ pub(crate) fn elements(request: &Request) -> usize {
         Request::InSession(inside) => elements(&inside.request),
         // The count is checked only later.
         Request::Change(Change { pop: Some(pop), .. }) => pop.count.min(Pop::MAX_COUNT),
-        Request::Put(_) | Request::Change(_) | Request::Batch(_) | Request::AtomicBatch(_) => {
-            request.keys()
-        }
+        Request::Put(_)
+        | Request::PutIf(..)
+        | Request::Change(_)
+        | Request::Batch(_)
+        | Request::AtomicBatch(_) => request.keys(),
         _ => 0,
     }
 }

@@ -46,7 +46,7 @@ impl Content {
     /// The content of a write of one key.
     fn request(self, request: &Request) -> Self {
         match request {
-            Request::Put(put) => self.item(&put.item),
+            Request::Put(put) | Request::PutIf(put, _) => self.item(&put.item),
             Request::Delete(delete) => self.and(&delete.key).value(None),
             Request::Change(change) => self.change(change),
             _ => self,
@@ -138,7 +138,7 @@ impl Content {
 
 fn first_id(request: &Request) -> Option<WriteId> {
     match request {
-        Request::Put(put) => put.item.write_id,
+        Request::Put(put) | Request::PutIf(put, _) => put.item.write_id,
         Request::Delete(delete) => delete.write_id,
         Request::Change(change) => change.write_id,
         Request::Batch(batch) => batch.items.iter().find_map(|it| it.write_id),
@@ -157,7 +157,7 @@ pub(crate) fn bind_request(service: &dyn Service, request: &mut Request) {
 fn bind_all(request: &mut Request) {
     let (empty, content) = (Content::default(), Content::default().request(request));
     match request {
-        Request::Put(put) => content.bind(&mut put.item.write_id),
+        Request::Put(put) | Request::PutIf(put, _) => content.bind(&mut put.item.write_id),
         Request::Delete(delete) => content.bind(&mut delete.write_id),
         Request::Change(change) => content.bind(&mut change.write_id),
         // A retry may have only the items that failed.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bytes::Bytes;
 use meridian_types::{Hlc, murmur3};
 
 use crate::{Condition, ReadValue, RequestError};
@@ -130,6 +131,28 @@ impl Precondition {
             && !self.if_none_match.as_ref().is_some_and(any)
     }
 
+    /// As [`Self::holds`], for siblings that readers may see merged. `None` if that depends on the
+    /// merged value, which has the latest of their timestamps.
+    #[must_use]
+    pub fn holds_unmerged(&self, siblings: &[ReadValue]) -> Option<bool> {
+        let holds = self.holds(siblings);
+        let Some(stamp) = siblings.iter().map(|it| it.stamp).max().filter(|_| siblings.len() > 1)
+        else {
+            return Some(holds);
+        };
+        let names_stamp = [&self.if_match, &self.if_none_match].into_iter().flatten().any(|it| {
+            matches!(it, Versions::Listed(all) if all.iter().any(|it| it.0 >> 64 == stamp.0.into()))
+        });
+        let merged = ReadValue { value: Bytes::new(), stamp, expires: None };
+        (!names_stamp && holds == self.holds(&[merged])).then_some(holds)
+    }
+
+    /// Whether a write under it has seen all values of its key, and so replaces them.
+    #[must_use]
+    pub const fn names_all_values(&self) -> bool {
+        matches!(self.if_match, Some(Versions::Listed(_)))
+    }
+
     /// The equivalent [`Condition`], if there is one.
     #[must_use]
     pub const fn as_condition(&self) -> Option<Condition> {
@@ -151,8 +174,6 @@ impl Condition {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     fn value(stamp: u64, text: &'static str) -> ReadValue {
@@ -168,6 +189,16 @@ mod tests {
         for text in ["", "1", &format!("+{}", "0".repeat(31)), &"A".repeat(32)] {
             assert!(text.parse::<ValueVersion>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn siblings_are_merged_only_for_a_version_that_may_be_current() {
+        let siblings = [value(1, "a"), value(2, "b")];
+        let holds = |version| Precondition::matching([version]).holds_unmerged(&siblings);
+        assert_eq!(holds(siblings[0].version()), Some(false));
+        assert_eq!(holds(value(2, "ab").version()), None);
+        // Readers get the siblings if their merge fails.
+        assert_eq!(holds(ValueVersion::of_all(&siblings)), None);
     }
 
     #[test]

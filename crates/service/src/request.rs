@@ -9,7 +9,7 @@ use meridian_types::{
     ConsistencyLevel, Millis, RequestId, TableEdit, TableName, TableOptions, VnodeId, WriteId,
 };
 
-use crate::{Change, ChangeLayout, Diagnose, Hot, MergeFunctions, ReadKey};
+use crate::{Change, ChangeLayout, Diagnose, Hot, MergeFunctions, Precondition, ReadKey};
 
 /// Metadata that accompanies every request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub enum Request {
     Get(Get),
     /// Writes one key.
     Put(Put),
+    /// Writes or deletes one key if a condition on its versions holds.
+    PutIf(Put, Box<Precondition>),
     /// Deletes one key.
     Delete(Delete),
     /// Changes when a key expires.
@@ -127,7 +129,7 @@ impl Request {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Get(get) | Self::Replicas(get) => get.key.len(),
-            Self::Put(put) => put.item.bytes(),
+            Self::Put(put) | Self::PutIf(put, _) => put.item.bytes(),
             Self::Delete(delete) => delete.key.len(),
             Self::Touch(touch) => touch.key.len(),
             Self::Change(change) => change.bytes(),
@@ -163,6 +165,7 @@ impl Request {
             self,
             Self::Get(_)
                 | Self::Put(_)
+                | Self::PutIf(..)
                 | Self::Delete(_)
                 | Self::Touch(_)
                 | Self::MultiGet(_)

@@ -1,8 +1,9 @@
 //! Conditional writes on real processes: entity tags by RFC 9110, and one winner per datacenter.
 
 use anyhow::{Context, Result};
+use meridian_tests::release::Servers;
 use meridian_tests::sockets::{Resp, http};
-use meridian_tests::{Cluster, Node};
+use meridian_tests::{Cluster, Node, binary, older_binary};
 
 /// The tables of the keyspace `redis` and their policies. `db0` is typed.
 const TABLES: [(&str, &str); 3] =
@@ -143,6 +144,35 @@ async fn entity_tags_guard_puts_and_deletes_under_every_policy() -> Result<()> {
     let merged = key.expect("GET", "", "", 200);
     let replaced = key.expect("PUT", &format!("If-Match: {merged}"), "[\"c\"]", 204);
     key.assert_holds("[\"c\"]", &replaced);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entity_tags_and_batch_deletes_work_between_versions() -> Result<()> {
+    let (mut servers, older) = (Servers::configure("", None)?, older_binary()?);
+    servers.start(&older).await?;
+    for (table, policy) in TABLES {
+        servers.run(&older, &format!("table create redis.{table} --policy {policy}"))?;
+    }
+    servers.stop(0).await?;
+    servers.start(&binary()?).await?;
+    let upgraded = &servers.nodes[0];
+    for table in ["db0", "lww", "siblings", "merged"] {
+        // These keys have different leading replicas.
+        let keys = ["a", "b", "c", "d"].map(|name| Key::new(upgraded, table, name, LEVELS[0]));
+        let serial = Key::new(upgraded, table, "serial", LEVELS[1]);
+        entity_tags_guard_writes(&serial, &serial);
+        for key in &keys {
+            entity_tags_guard_writes(key, key);
+            key.expect("PUT", "", "[1]", 204);
+        }
+        let mut redis = Resp::connect(&upgraded.resp)?;
+        redis.tell(&["SELECT", &format!("redis.{table}")])?;
+        assert_eq!(redis.tell(&["DEL", "a", "b", "c", "d"])?, ":4", "{table}");
+        for key in &keys {
+            key.expect("GET", "", "", 404);
+        }
+    }
     Ok(())
 }
 

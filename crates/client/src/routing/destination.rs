@@ -22,7 +22,7 @@ impl<'a> Destination<'a> {
         };
         match request {
             Request::Get(it) => Self::of_key(&it.table, &it.key),
-            Request::Put(it) => Self::of_key(&it.table, &it.item.key),
+            Request::Put(it) | Request::PutIf(it, _) => Self::of_key(&it.table, &it.item.key),
             Request::Delete(it) => Self::of_key(&it.table, &it.key),
             Request::Touch(it) => Self::of_key(&it.table, &it.key),
             Request::Change(it) => Self::of_key(&it.table, &it.key),

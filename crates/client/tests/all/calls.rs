@@ -52,7 +52,7 @@ fn cluster_view() -> ClusterView {
 fn answer(request: &Request) -> Answer {
     match request {
         Request::Get(_) => Outcome::Got(two_siblings()),
-        Request::Put(_) | Request::Delete(_) => {
+        Request::Put(_) | Request::PutIf(..) | Request::Delete(_) => {
             Outcome::Put(PutOutcome { applied: true, stamp: Hlc(9), ..PutOutcome::default() })
         }
         Request::Touch(_) => Outcome::Touched(TouchOutcome { existed: true, changed: true }),

@@ -167,7 +167,7 @@ pub(crate) fn of_request<'a>(caller: &Principal, request: &'a Request) -> Permis
         Request::MultiGet(get) => read(&get.table),
         Request::ReadKey(get) => read(&get.table),
         Request::Scan(scan) => read(&scan.table),
-        Request::Put(put) => write(&put.table),
+        Request::Put(put) | Request::PutIf(put, _) => write(&put.table),
         Request::Delete(delete) => write(&delete.table),
         Request::Touch(touch) => write(&touch.table),
         Request::Batch(batch) => write(&batch.table),

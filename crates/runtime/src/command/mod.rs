@@ -13,4 +13,4 @@ pub(crate) use many::{KEYS_AT_ONCE, MAX_ANSWER_BYTES, MAX_ATOMIC_BYTES, read_in_
 pub(crate) use meridian_command::{Action, ValueCommand, ValueReply, unexpected_reply};
 pub(crate) use model::{Command, IndexQuery, Reply};
 pub(crate) use released::accept;
-pub(crate) use resolve::{Resolver, RowEdit, confirmed_context, required_version};
+pub(crate) use resolve::{Resolver, RowEdit, confirmed_context, guard_of};

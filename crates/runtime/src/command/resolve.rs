@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::{Action, ValueCommand};
 use meridian_crdt::{Context, ContextToken, Row, TokenKey, TokenScope};
+use meridian_evaluator::guard::{Guard, Merged};
 use meridian_evaluator::{context, new_deadline, sibling_values};
 use meridian_service::{ReadValue, RequestError};
 use meridian_store::WriteContext;
@@ -21,6 +22,8 @@ pub(crate) struct RowEdit {
     pub(crate) context: WriteContext,
     /// The fence under which the key was read.
     pub(crate) not_after: Option<Hlc>,
+    /// What its precondition may be compared with.
+    pub(crate) merged: Option<Arc<Merged>>,
 }
 
 /// Applies default TTLs, and seals and opens causal contexts.
@@ -125,11 +128,13 @@ impl Resolver {
     ) -> Result<Option<RowEdit>, RequestError> {
         let has_siblings = table.def.options.policy == ConflictPolicy::Siblings;
         let context = match self.open_context(table, command)? {
+            _ if has_siblings && command.replaces_all() => WriteContext::WhatIsHere,
             Some(seen) => WriteContext::Seen(seen),
             None if has_siblings && command.value().is_none() => WriteContext::WhatIsHere,
             None => WriteContext::None,
         };
-        Ok(self.edit(table, &command.action).map(|edit| RowEdit { edit, context, not_after: None }))
+        let edit = self.edit(table, &command.action);
+        Ok(edit.map(|edit| RowEdit { edit, context, not_after: None, merged: None }))
     }
 }
 
@@ -146,8 +151,7 @@ pub(crate) fn confirmed_context(
     is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen)
 }
 
-/// The version that a write's key must still have, on a table without siblings.
-pub(crate) fn required_version(table: &TableRef, command: &ValueCommand) -> Option<u64> {
-    let has_siblings = table.def.options.policy == ConflictPolicy::Siblings;
-    context::required(command.context.as_ref()).filter(|_| !has_siblings)
+/// What a write requires of the versions of its key.
+pub(crate) fn guard_of<'c>(table: &TableRef, command: &'c ValueCommand) -> Guard<'c> {
+    Guard::of(command, table.def.options.policy == ConflictPolicy::Siblings)
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use meridian_coordinator::key_fence::{self, EarlierPuts, KeyFences};
-use meridian_service::RequestError;
 use meridian_types::{Hlc, Millis, TableId};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -14,10 +13,6 @@ use crate::env::{Env, Striped};
 
 /// A restart loses the fences. Those were at most this far ahead, with the skew that clocks may have.
 const LOST_FENCE_MS: u64 = 3_000;
-
-/// The error of a command whose fence has passed before it could write. It begins again.
-pub(crate) const FENCE_PASSED: RequestError =
-    RequestError::Overloaded { queue: "commands on one key", limit: 1 };
 
 #[derive(Default)]
 struct Stripe {

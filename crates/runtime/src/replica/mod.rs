@@ -41,6 +41,7 @@ use crate::net::Rounds;
 use votes::UnappliedParts;
 
 pub(crate) use disk::{DiskReads, Prefetch};
+pub(crate) use edit::PREPARE_AGAIN;
 pub(crate) use edit::row_write;
 pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, ShareRequest,
@@ -49,7 +50,7 @@ pub(crate) use evaluate::{
     wanted_by, wanted_by_read,
 };
 pub(crate) use index_upkeep::QueuedMerge;
-pub(crate) use key_fences::{AwaitedPuts, FENCE_PASSED, Fences, OpenPut};
+pub(crate) use key_fences::{AwaitedPuts, Fences, OpenPut};
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
 pub(crate) use meridian_evaluator::siblings::Siblings;
@@ -156,7 +157,7 @@ impl Replica {
         level: ConsistencyLevel,
     ) -> RequestError {
         if matches!(error, StoreError::StampTooLate) {
-            return FENCE_PASSED;
+            return PREPARE_AGAIN;
         }
         match (error, self.refusal(error)) {
             (StoreError::Key(refused), _) => RequestError::Key(*refused),

@@ -114,6 +114,9 @@ impl RequestPath {
         let scope = Scope { budget, origin, session: session.as_ref() };
         let results = match &mut commands[..] {
             all if *mode == Mode::Atomic => Box::pin(self.run_atomically(scope, all)).await?,
+            [Command::Value(put)] if self.must_guard(scope, put) => {
+                SmallVec::inline([Box::pin(self.put_guarded(scope, put)).await.map(Reply::Value)])
+            }
             [only] => SmallVec::inline([self.run_command(scope, only).await]),
             all => Box::pin(self.run_separately(scope, all, *mode)).await,
         };
@@ -175,7 +178,7 @@ impl RequestPath {
                 Command::Value(it)
                     if table.is_typed()
                         || !it.action.writes()
-                        || it.condition.is_some()
+                        || it.has_condition()
                         || RowEvaluator::must_read(&table, it) =>
                 {
                     rows.push(WantedRow::key(table.def.id, it.key.clone()));
@@ -186,7 +189,7 @@ impl RequestPath {
         self.disk.prefetch(&rows, || 0)
     }
 
-    async fn run_command(
+    pub(super) async fn run_command(
         &self,
         scope: Scope<'_>,
         command: &mut Command,
@@ -265,7 +268,7 @@ impl RequestPath {
         }
     }
 
-    /// A TTL change or a transaction acts on what the replicas hold, so it must not overtake the
+    /// A TTL change, a precondition or a transaction acts on what the replicas hold, so it must not overtake the
     /// write-behind queue. Timestamps order blind writes.
     async fn await_queued_writes(
         &self,
@@ -273,7 +276,9 @@ impl RequestPath {
         command: &Command,
     ) -> Result<(), RequestError> {
         let key = match command {
-            Command::Value(it) if it.action.reads_expiry() => Some(&it.key),
+            Command::Value(it) if it.action.reads_expiry() || it.precondition.is_some() => {
+                Some(&it.key)
+            }
             Command::Program(it) => it.keys.first(),
             _ => None,
         };

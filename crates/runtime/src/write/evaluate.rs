@@ -6,7 +6,8 @@ use bytes::Bytes;
 use meridian_command::Transaction;
 use meridian_coordinator::PutDone;
 use meridian_crdt::{Context, Entry, Row, discards};
-use meridian_evaluator::context::admits;
+use meridian_evaluator::context::serial_version;
+use meridian_evaluator::guard::{Merged, Values};
 use meridian_service::{Condition, RequestError, Results, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WantedRow, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
@@ -16,13 +17,13 @@ use super::scope::Scope;
 use super::sibling_caps::SiblingCaps;
 use crate::cluster::TableRef;
 use crate::command::{
-    Action, Resolver, RowEdit, ValueCommand, ValueReply, confirmed_context, required_version,
+    Action, Resolver, RowEdit, ValueCommand, ValueReply, confirmed_context, guard_of,
 };
 use crate::coordinate::read_level;
 use crate::env::{Env, millis};
 use crate::load::Budget;
 use crate::read::RowReader;
-use crate::replica::{Evaluated, Replica, row_write};
+use crate::replica::{Evaluated, PREPARE_AGAIN, Replica, row_write};
 
 /// What a leader does with the delta that it mints under an epoch.
 #[derive(Clone, Copy)]
@@ -85,13 +86,38 @@ impl RowEvaluator {
         if let Some(edit) = edit.as_mut().filter(|_| checks_caps) {
             Box::pin(self.sibling_caps.cap_put(budget, table, command, edit)).await?;
         }
+        if let Some(edit) = edit.as_mut()
+            && command.precondition.is_some()
+            && table.def.options.merge.is_some()
+        {
+            edit.merged = Box::pin(self.merge_row(budget, table, command)).await?;
+        }
         Ok(edit)
+    }
+
+    /// Merges this replica's siblings, if the command's precondition depends on the result.
+    async fn merge_row(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Option<Arc<Merged>>, RequestError> {
+        let stored = self.store.read(&self.store.row_key(&table.def, command.key.clone()));
+        let stored = stored.map_err(|error| self.replica.request_error(&error, command.level))?;
+        let siblings = self.resolver.visible_values(&stored.row);
+        if command.precondition.as_ref().is_none_or(|it| it.holds_unmerged(&siblings).is_some()) {
+            return Ok(None);
+        }
+        let of = serial_version(&siblings);
+        let shown = self.row_reader.merge_values(table, &command.key, siblings);
+        let shown = self.row_reader.in_time(budget, table, shown).await??;
+        Ok(Some(Arc::new(Merged { of, shown })))
     }
 
     /// Whether the store reads the row to apply the command's context.
     pub(super) fn replaces_siblings(table: &TableRef, command: &ValueCommand) -> bool {
         table.def.options.policy == ConflictPolicy::Siblings
-            && command.context.as_ref().is_some_and(|it| !it.is_empty())
+            && (command.context.as_ref().is_some_and(|it| !it.is_empty()) || command.replaces_all())
     }
 
     /// Caches this replica's row, without blocking the other commands of the batch.
@@ -146,14 +172,18 @@ impl RowEvaluator {
         found: Option<&Found>,
     ) -> Result<(ValueReply, Option<LocalWrite>), RequestError> {
         let values = found.map(|(row, _)| self.resolver.visible_values(row)).unwrap_or_default();
-        let Some(RowEdit { edit, mut context, not_after }) = edit else {
+        let Some(RowEdit { edit, mut context, not_after, merged }) = edit else {
             let context = found
                 .and_then(|(_, seen)| self.resolver.reply_context(table, command, seen, &values));
             return Ok((ValueReply::read(values, context), None));
         };
-        if let Some(required) = required_version(table, command)
-            && !admits(required, &values, command.value().is_none())
-        {
+        let merges = table.def.options.merge.is_some();
+        let current = match merges {
+            true => Values::Siblings { stored: &values, merged: merged.as_deref() },
+            false => Values::Shown(&values),
+        };
+        let is_admitted = guard_of(table, command).admits(current, command.value().is_none());
+        if !is_admitted.ok_or(PREPARE_AGAIN)? {
             let existed = Some(!values.is_empty());
             return Ok((ValueReply { existed, ..ValueReply::default() }, None));
         }
@@ -170,7 +200,6 @@ impl RowEvaluator {
         }
         let (unread, now) = (Row::default(), self.env.wall());
         let row = found.map_or(&unread, |(row, _)| row);
-        let merges = table.def.options.merge.is_some();
         let update = edit.evaluate(command.condition, (&values, merges), now)?;
         let write = update.and_then(|update| row_write(update, row, context, now));
         let (applied, existed) = (write.is_some(), found.map(|_| !values.is_empty()));
@@ -196,7 +225,9 @@ impl RowEvaluator {
         // Taken before the row, so that it never covers a write that the reply does not show.
         let mut current = version(transaction.with_versions).map_err(refused)?;
         // A put that sets its own expiry needs to know only whether the key has a value.
-        let is_put = command.is_some_and(|it| it.value().is_some() && !it.action.reads_expiry());
+        let is_put = command.is_some_and(|it| {
+            it.value().is_some() && !it.action.reads_expiry() && it.precondition.is_none()
+        });
         let read = self.store.read_outline(&name, &|it| is_put && it.newest(now).is_some());
         let read = read.map_err(refused)?;
         // Taken after the row, so that the command replaces no write that its guard does not cover.

@@ -54,6 +54,7 @@ mod drain;
 mod evaluate;
 mod folding;
 mod group;
+mod guarded;
 mod long_contexts;
 mod order;
 mod partial_contexts;

@@ -67,7 +67,8 @@ impl PartialContexts {
         command: &'a ValueCommand,
     ) -> Option<Replacement<'a>> {
         let ValueCommand { key, action, context, write_id, .. } = command;
-        let replaces = matches!(action, Action::Put { .. } | Action::Delete { .. });
+        let replaces =
+            matches!(action, Action::Put { .. } | Action::Delete { .. }) && !command.replaces_all();
         if !replaces || context.is_none() || !is_lattice(&self.env, &self.store, &table.def) {
             return None;
         }

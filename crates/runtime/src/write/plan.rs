@@ -14,7 +14,7 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, VnodeId, WriteId}
 use super::evaluate::RowEvaluator;
 use super::order::scope_of;
 use crate::cluster::{ClusterView, TableRef};
-use crate::command::{Action, Command, IndexQuery, Resolver, ValueCommand, required_version};
+use crate::command::{Action, Command, IndexQuery, Resolver, ValueCommand, guard_of};
 use crate::coordinate::read_level;
 use crate::env::{Env, invalid};
 use crate::replica::is_ordered;
@@ -223,9 +223,9 @@ impl Planner {
                            read the key";
                 return Err(invalid("expiry", why));
             }
-            Command::Value(command) if command.action.writes() && command.condition.is_none() => {
+            Command::Value(command) if command.action.writes() && !command.has_condition() => {
                 check_support(Feature::ManyKeys, &table, command.level)?;
-                if required_version(&table, command).is_some() {
+                if !guard_of(&table, command).is_open() {
                     let why = "on a table without siblings a context is a condition, which an atomic \
                                batch cannot check; write this key by itself, or without a context";
                     return Err(invalid("context", why));
@@ -308,12 +308,13 @@ impl Planner {
     ) -> Result<Step<'c>, RequestError> {
         self.check_value(table, &command)?;
         let (level, is_serial) = (command.level, scope_of(command.level).is_some());
-        let is_conditional =
-            command.condition.is_some() || required_version(table, &command).is_some();
+        let is_conditional = command.condition.is_some() || !guard_of(table, &command).is_open();
         let is_blind = !is_conditional && !command.action.reads_expiry() && !in_session;
         match command.action {
             Action::Get if !is_serial => return Ok(Step::Get(command)),
+            // These wait for a write-behind queue, and then bypass it.
             Action::Get | Action::Touch(_) => {}
+            _ if command.precondition.is_some() => {}
             _ => check_support(Feature::Write { is_blind }, table, level)?,
         }
         // A typed write reports it anyway, and write-behind must not wait for a replica. An LWW delete
@@ -327,7 +328,8 @@ impl Planner {
         }
         let reads = finds_key || is_conditional || RowEvaluator::must_read(table, &command);
         // A hint satisfies ANY, and may be applied long after the values that were read are gone.
-        if reads && level == ConsistencyLevel::Any && !table.is_typed() {
+        let needs_replica = command.precondition.is_some() || reads && !table.is_typed();
+        if needs_replica && level == ConsistencyLevel::Any {
             command.to_mut().level = read_level(level);
         }
         let vnode = self.store.vnode_of(&command.key);
@@ -469,7 +471,7 @@ pub(crate) fn is_serial_assignment(change: &Change) -> bool {
 }
 
 const fn replaces_value(command: &ValueCommand) -> bool {
-    command.action.writes() && !command.action.reads_expiry() && command.condition.is_none()
+    command.action.writes() && !command.action.reads_expiry() && !command.has_condition()
 }
 
 /// The command of a transaction on an LWW or siblings table, unless it only checks a version.

@@ -22,7 +22,7 @@ use super::plan::{Plan, Step, Strategy, has_ordered_puts};
 use super::scope::{Origin, Scope};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
-use crate::command::{Action, Reply, Resolver, ValueCommand, ValueReply, required_version};
+use crate::command::{Action, Reply, Resolver, ValueCommand, ValueReply, guard_of};
 use crate::coordinate::{Candidates, OpenSession, ReplicaAttempt, fail_over, read_level};
 use crate::env::Env;
 use crate::load::{Budget, interruption};
@@ -384,7 +384,7 @@ impl Dispatcher {
                 if !table.is_typed() && command.action.writes() =>
             {
                 let is_conditional = command.condition.is_some() || !transaction.watched.is_empty();
-                let is_guarded = is_conditional || required_version(table, command).is_some();
+                let is_guarded = is_conditional || !guard_of(table, command).is_open();
                 !is_ordered(command.level) && !is_guarded && !transaction.with_versions
             }
             // Key versions are valid only on the replica that issued them.

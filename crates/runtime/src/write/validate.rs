@@ -56,14 +56,14 @@ impl Validator {
             Command::Program(transaction) => only_command(transaction).unwrap_or_default(),
             Command::Elements(_) | Command::Scan(_) | Command::Query(_) => None,
         };
-        let Some(ValueCommand { key, action: Action::Put { value, expiry }, context, .. }) =
-            &command
+        let Some(command) = &command else { return Ok(()) };
+        let ValueCommand { key, action: Action::Put { value, expiry }, context, .. } = command
         else {
             return Ok(());
         };
         let lifetime = Lifetime::Fixed(*expiry);
         let put = Put { budget, table, function, key, sort_key: None, value, lifetime };
-        self.check_put(put, context.is_some()).await
+        self.check_put(put, context.is_some() || command.replaces_all()).await
     }
 
     async fn check_put(&self, put: Put<'_>, replaces: bool) -> Result<(), RequestError> {

@@ -100,6 +100,7 @@ pub fn key_request(command: KeyCommand) -> Request {
         KeyCommand::Value(ValueCommand {
             action: Action::Delete { reports_existed: report_existed @ true },
             condition: None,
+            precondition: None,
             with_context: false,
             table,
             key,
@@ -124,7 +125,11 @@ pub fn forwarded(command: ValueCommand, session: Option<Vec<Bytes>>) -> Request 
     let put = |table, key, value, expiry| {
         let (context, write_id) = (command.context, command.write_id);
         let item = PutItem { key, value, expiry, context, write_id };
-        Request::Put(Put { table, item, condition, consistency, with_context })
+        let put = Put { table, item, condition, consistency, with_context };
+        match command.precondition {
+            Some(precondition) => Request::PutIf(put, precondition),
+            None => Request::Put(put),
+        }
     };
     let request = match command.action {
         Action::Get => Request::Get(Get { table, key, consistency, with_context }),

@@ -18,6 +18,7 @@ impl From<Request> for v1::ClientRequest {
         let request = match request {
             Request::Get(get) => Asked::Get(get.into()),
             Request::Put(put) => Asked::Put(put.into()),
+            Request::PutIf(put, precondition) => Asked::PutIf((put, &*precondition).into()),
             Request::Delete(delete) => Asked::Delete(delete.into()),
             Request::Touch(touch) => Asked::Touch(touch.into()),
             Request::MultiGet(get) => Asked::MultiGet(get.into()),
@@ -61,6 +62,7 @@ impl TryFrom<v1::ClientRequest> for Request {
             Asked::InSession(inside) => return in_session(*inside),
             Asked::Get(get) => get.into_request(&DEFAULTS),
             Asked::Put(put) => put.into_request(&DEFAULTS),
+            Asked::PutIf(put) => put.into_parts(&DEFAULTS).map(|it| Self::PutIf(it.0, it.1.into())),
             Asked::Delete(delete) => delete.into_request(&DEFAULTS),
             Asked::Touch(touch) => touch.into_request(&DEFAULTS),
             Asked::MultiGet(get) => get.into_request(&DEFAULTS),

@@ -69,6 +69,9 @@ pub const PROTOCOL: u32 = 7;
 /// From this version on, replicas keep the [fences](meridian_coordinator::key_fence) of LWW keys.
 pub const KEY_FENCES: u32 = 7;
 
+/// From this version on, a leader or proposer evaluates a condition on versions.
+pub const PRECONDITIONS: u32 = 7;
+
 /// The first version whose nodes bind a client's write ID to the content of its write.
 pub const BINDS_WRITE_IDS: u32 = 7;
 

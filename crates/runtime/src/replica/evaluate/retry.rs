@@ -59,6 +59,7 @@ pub(super) fn is_final(transaction: &Transaction, results: Option<&Results>) -> 
         return false;
     }
     let is_done = |pair: (&KeyCommand, &Outcome)| match pair {
+        (KeyCommand::Value(it), _) if it.precondition.is_some() => false,
         (KeyCommand::Value(it), _) => match (&it.action, it.condition) {
             (action, None) => action.writes(),
             // A delete that reports whether the key existed runs as a conditional one.

@@ -132,7 +132,9 @@ impl Evaluator {
             let version = self.replica.row_version(&row, now).map_err(refused)?;
             transaction.watched.iter().all(|(_, watched)| *watched == version)
         };
-        let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(true));
+        // The tombstone of an earlier attempt on an LWW table does not tell whether it found a value.
+        let is_known = item.is_none() && !(retried && is_lww && is_plain_delete);
+        let (stamp, existed) = (delta.entry.stamp, is_known.then_some(true));
         let written = PutOutcome { applied: true, existed, stamp, ..PutOutcome::default() };
         let mut outcome = outcome_of(if found_nothing { nothing_deleted() } else { written });
         outcome.results.take_if(|_| !runs);

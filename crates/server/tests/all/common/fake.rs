@@ -313,6 +313,7 @@ impl Fake {
         match request {
             Request::Get(get) => self.get(&get.table, &get.key, get.with_context).map(Outcome::Got),
             Request::Put(put) => self.put(&put.table, put.item, put.condition).map(Outcome::Put),
+            Request::PutIf(..) => unreachable!("conditions on versions are tested on real nodes"),
             Request::Delete(delete) => {
                 let item = PutItem {
                     key: delete.key,

@@ -131,6 +131,7 @@ pub(super) async fn run(at: std::net::SocketAddr, request: &Request, json: bool)
             });
             ask(at, "POST", "/v1/keyspaces", &[], body.to_string().as_bytes()).await
         }
+        Request::PutIf(..) => unreachable!("no case names a version"),
         Request::EnsureTable(_) => unreachable!("no case omits the policy"),
         Request::CreateTable(create) => {
             let body = json!({ "name": create.name, "options": create.options });

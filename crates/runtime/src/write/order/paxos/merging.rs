@@ -1,11 +1,15 @@
-//! A serial put without a context merges, as it does at other levels.
+//! What a round does with a merge function: a put without a context merges, as it does at other
+//! levels, and a precondition sees the merged value.
 
 use std::sync::Arc;
 
-use meridian_service::{ReadValue, RequestError};
+use meridian_service::{Mistyped, ReadValue, RequestError};
 use meridian_types::Limits;
 
+use super::SerialOps;
 use super::plan::Write;
+use super::state::{Expected, State};
+use super::target::Target;
 use crate::coordinate::Merger;
 use crate::env::invalid;
 use crate::read::{SiblingName, name_sibling};
@@ -45,4 +49,25 @@ pub(super) async fn merge_into(
         why: name_sibling(fault, &SiblingName::all_of(current)).to_string(),
     })?;
     Ok(limits.check_value(value.len())?)
+}
+
+impl SerialOps {
+    /// Makes a write fail unless its precondition holds for what readers get of a state.
+    pub(super) async fn check_precondition(
+        &self,
+        target: &Target,
+        write: &mut Write,
+        state: &State,
+    ) -> Result<(), RequestError> {
+        let Some(precondition) = write.precondition.take() else { return Ok(()) };
+        if state.is_collection {
+            return Err(Mistyped::OtherKind.into());
+        }
+        let shown =
+            self.row_reader.merge_values(&target.table, target.name(), state.values.clone());
+        if !precondition.holds(&shown.await?) {
+            write.expected = Some(Expected::Nothing);
+        }
+        Ok(())
+    }
 }

@@ -1,6 +1,6 @@
 //! Evaluates the writes of one Paxos round in order. Only the last state is stored.
 
-use meridian_service::{Condition, Mistyped, ReadValue, RequestError};
+use meridian_service::{Condition, Mistyped, Precondition, ReadValue, RequestError};
 use meridian_types::{Hlc, Millis, WriteId};
 
 use super::retries::Submitted;
@@ -12,6 +12,8 @@ use crate::replica::{Edit, Update, is_repeatable};
 pub(super) struct Write {
     pub(super) id: WriteId,
     pub(super) condition: Option<Condition>,
+    /// The round turns it into [`Self::expected`], because that may need a merge.
+    pub(super) precondition: Option<Box<Precondition>>,
     pub(super) expected: Option<Expected>,
     pub(super) edit: Edit,
     /// Set if the coordinator retries after an unknown outcome.
@@ -118,6 +120,7 @@ mod tests {
         Write {
             id: WriteId::from_bytes([0; 16]),
             condition: None,
+            precondition: None,
             expected: None,
             edit,
             submitted: None,

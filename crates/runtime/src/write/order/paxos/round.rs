@@ -341,7 +341,12 @@ impl SerialOps {
                 write.expected = Some(Expected::Nothing);
             }
             let (stamp, mut merged) = (stamp.map_err(|it| self.store_error(target, &it))?, Ok(()));
-            if let Some(function) = target.table.validator() {
+            if write.precondition.is_some() {
+                let check = self.check_precondition(target, &mut write, &plan.state);
+                merged = Box::pin(self.merger.within(&target.table.def, job.deadline, check))
+                    .await
+                    .flatten();
+            } else if let Some(function) = target.table.validator() {
                 let (merger, limits) = ((&self.merger, function), &self.env.options().limits);
                 let merging = merge_into(&mut write, &plan.state.values, merger, limits);
                 let merging = self.merger.within(&target.table.def, job.deadline, merging);
@@ -422,6 +427,7 @@ impl Batch {
         let mut plan = Plan::new(state, now);
         let writes = self.jobs.iter().filter_map(|job| job.work.value());
         let steps = writes.map(|write| match plan.step(write, Hlc::ZERO) {
+            _ if write.precondition.is_some() => None,
             Ok(step) if write.is_final(&step) => None,
             step => Some(step),
         });

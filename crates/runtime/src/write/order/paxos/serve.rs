@@ -65,6 +65,7 @@ impl SerialOps {
         let write = self.resolver.edit(table, &command.action).map(|edit| Write {
             id: command.write_id.unwrap_or_else(|| self.env.fresh_write_id()),
             condition: command.condition,
+            precondition: command.precondition.clone(),
             expected,
             edit,
             submitted: submission.map(|it| Submitted(it, self.env.wall())),
@@ -209,7 +210,9 @@ impl SerialOps {
         };
         let reply = write_reply(command, applied.then_some(after.stamp), existed);
         // The client has not seen what its value was merged with, so it must not replace that.
-        let is_blind_put = command.context.is_none() && command.value().is_some();
+        let is_blind_put = command.context.is_none()
+            && command.precondition.is_none()
+            && command.value().is_some();
         let (after, context) = match is_blind_put && existed && target.table.validator().is_some() {
             true => (State::replaced(after.stamp), Context::default()),
             false => (after, context),
@@ -221,7 +224,7 @@ impl SerialOps {
 /// The reply to a write, which has a timestamp if it was applied. It reports whether the key existed
 /// only where a retry could tell that too.
 fn write_reply(command: &ValueCommand, stamp: Option<Hlc>, existed: bool) -> ValueReply {
-    let reports = command.condition.is_some() || matches!(command.action, Action::Touch(_));
+    let reports = command.has_condition() || matches!(command.action, Action::Touch(_));
     let reply = stamp.map(ValueReply::written).unwrap_or_default();
     ValueReply { existed: reports.then_some(existed), ..reply }
 }

@@ -13,7 +13,7 @@ use crate::command::{RowEdit, ValueCommand};
 use crate::coordinate::read_level;
 use crate::load::{Budget, Load};
 use crate::read::RowReader;
-use crate::replica::{Attempt, Evaluated, Evaluator, FENCE_PASSED, Replica, needs_receipt};
+use crate::replica::{Attempt, Evaluated, Evaluator, PREPARE_AGAIN, Replica, needs_receipt};
 use crate::write::commit::Task;
 use crate::write::evaluate::{Mint, RowEvaluator};
 use crate::write::group::Group;
@@ -45,7 +45,7 @@ impl LedWrites {
     ) -> Result<TransactionOutcome, RequestError> {
         loop {
             match self.attempt(scope, task, transaction).await {
-                Err(error) if error == FENCE_PASSED => {}
+                Err(error) if error == PREPARE_AGAIN => {}
                 result => return result,
             }
         }
