@@ -62,7 +62,9 @@ impl Reviser for Veto {
             Results::Replies(reply) => BatchPartReply::decode(reply).ok(),
             _ => None,
         };
-        let replies: Option<Vec<_>> = outcomes.into_iter().map(decode).collect();
+        // The staged writes to plain tables come last, and have no step that can fail.
+        let has_steps = |it: &TransactionOutcome| !matches!(it.results, Some(Results::Outcomes(_)));
+        let replies: Option<Vec<_>> = outcomes.into_iter().filter(has_steps).map(decode).collect();
         // In a retry, a part that only checks may fail on what has happened since.
         let commits = replies.as_ref().is_some_and(|all| {
             all.iter().any(|it| !it.is_new)
