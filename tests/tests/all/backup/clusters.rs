@@ -35,6 +35,11 @@ async fn start_source() -> Result<Servers> {
     let (mut servers, _) = unpack("", None)?;
     servers.start(&binary()?).await?;
     let node = &servers.nodes[0];
+    // A fold of the release's old siblings would change the data between two backups. A new
+    // definition starts their history again.
+    for table in ["rf1.union", "rf1.ledger", "rf3.union", "rf3.ledger"] {
+        administer(node, &format!("table alter {table} --compression snappy"))?;
+    }
     await_conversion(&servers).await?;
     create_schema(&servers.nodes, "new", 3).await?;
     // With two replicas, a coordinator must forward some writes and scan many ring segments.
@@ -111,7 +116,7 @@ async fn a_cluster_is_restored_to_another_size_and_a_table_into_the_live_one() -
     location.refuses(&create, "lacks any writes that only local-3 held")?;
     for flag in ["--allow-unreachable", "--replicas local-quorum"] {
         let found = copy.fingerprints(&format!("{source} --keyspace rf3 {flag}"))?;
-        assert!(found.iter().all(|(table, found)| *found == saved[table]), "{flag}");
+        found.iter().for_each(|(table, found)| assert_eq!(*found, saved[table], "{table} {flag}"));
     }
     Ok(())
 }
