@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { readFile } from "node:fs/promises";
+import { glob, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -226,7 +226,9 @@ describe("shared documents", () => {
       await folded(key);
       const value = await get(us, key);
       assert.ok(changes.every((change) => value.includes(change)));
-      assert.match(await readFile(join(cluster.data, "us-1/log"), "utf8"), /cannot compact.*automerge.*shared-actor.*duplicate seq/);
+      // Only the replica that folds the key reports it.
+      const logs = await Array.fromAsync(glob(join(cluster.data, "*/log")), (file) => readFile(file, "utf8"));
+      assert.match(logs.join(""), /cannot compact.*automerge.*shared-actor.*duplicate seq/);
     });
   });
 });
